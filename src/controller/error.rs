@@ -13,6 +13,8 @@ pub(crate) const AFTER_ERROR: Duration = Duration::from_secs(2);
 /// The requeue interval after a conflict, which only means that what was read is outdated.
 pub(crate) const AFTER_CONFLICT: Duration = Duration::from_millis(50);
 
+pub(crate) type Result<T, E = ControllerError> = std::result::Result<T, E>;
+
 /// Why the controller stopped, or a reconcile failed.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages describe the variants")]

@@ -11,8 +11,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_api::cluster::{CONTROL_PLANE_LABEL, SelfHosted};
+use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::Role;
-use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember};
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
@@ -25,7 +26,7 @@ use kube::runtime::watcher::{Event, watcher};
 use kube::{Api, Client, ResourceExt as _};
 use tokio::task::JoinHandle;
 
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 
 /// How long a cluster that is not at rest uses one list.
 const LIST_LIFETIME: Duration = Duration::from_secs(2);
@@ -79,30 +80,25 @@ impl Nodes {
         members: &[EtcdMember],
         boot_ip: Option<IpAddr>,
         listed: &mut Option<NodeList>,
-    ) -> Result<Vec<Node>, ControllerError> {
+    ) -> Result<Vec<Node>> {
         let watched: Vec<Option<ByName>> =
             selectors(cluster).iter().map(|selector| self.watched(selector)).collect();
         let generation = cluster.metadata.generation;
-        let mut nodes =
-            match watched.into_iter().collect::<Option<Vec<_>>>().filter(|_| is_at_rest(cluster)) {
-                Some(watched) => watched.into_iter().flatten().collect(),
-                None => match listed.as_ref().filter(|last| {
-                    last.generation == generation && last.at.elapsed() < LIST_LIFETIME
-                }) {
-                    Some(last) => last.nodes.clone(),
-                    None => {
-                        let (at, nodes) = (clock::instant(), self.list(cluster, boot_ip).await?);
-                        listed.insert(NodeList { at, generation, nodes }).nodes.clone()
-                    }
-                },
-            };
+        let watched: Option<Vec<ByName>> = watched.into_iter().collect();
+        let is_recent =
+            |last: &&NodeList| last.generation == generation && last.at.elapsed() < LIST_LIFETIME;
+        let mut nodes = match (watched, listed.as_ref().filter(is_recent)) {
+            (Some(watched), _) if is_at_rest(cluster) => watched.into_iter().flatten().collect(),
+            (_, Some(last)) => last.nodes.clone(),
+            (_, None) => {
+                let (at, nodes) = (clock::instant(), self.list(cluster, boot_ip).await?);
+                listed.insert(NodeList { at, generation, nodes }).nodes.clone()
+            }
+        };
         // A Node that has lost its labels is not gone. EtcdMembers outlive their Nodes, so those
         // without a member are left out.
-        for spec in members
-            .iter()
-            .map(|member| &member.spec)
-            .filter(|spec| !(spec.node_gone && spec.role == Role::Candidate))
-        {
+        let specs = members.iter().map(|member| &member.spec);
+        for spec in specs.filter(|spec| !(spec.node_gone && spec.role == Role::Candidate)) {
             if !nodes.contains_key(&spec.node_name) {
                 let named =
                     ListParams::default().fields(&format!("metadata.name={}", spec.node_name));
@@ -112,21 +108,15 @@ impl Nodes {
         Ok(nodes.into_values().collect())
     }
 
-    async fn list(
-        &self,
-        cluster: &EtcdCluster,
-        boot_ip: Option<IpAddr>,
-    ) -> Result<ByName, ControllerError> {
+    async fn list(&self, cluster: &EtcdCluster, boot_ip: Option<IpAddr>) -> Result<ByName> {
         let mut nodes = ByName::new();
         for selector in selectors(cluster) {
             nodes.extend(self.find(&ListParams::default().labels(&selector), |_| true).await?);
         }
         // Boot etcd may be on any Node. Once that is found it has an EtcdMember, so this ends with
         // the preflight checks.
-        let is_checked = cluster
-            .status
-            .as_ref()
-            .is_some_and(etcd_operator_api::EtcdClusterStatus::has_passed_preflight);
+        let is_checked =
+            cluster.status.as_ref().is_some_and(EtcdClusterStatus::has_passed_preflight);
         if let Some(boot) = boot_ip
             .filter(|boot| !is_checked && !nodes.values().any(|node| ips(node).contains(boot)))
         {
@@ -140,7 +130,7 @@ impl Nodes {
         &self,
         params: &ListParams,
         is_wanted: impl Fn(&Node) -> bool,
-    ) -> Result<Vec<(String, Node)>, ControllerError> {
+    ) -> Result<Vec<(String, Node)>> {
         match list::paged(&self.api, params, |node| is_wanted(&node).then(|| entry(node))).await {
             // A selector that is not valid matches no Node.
             Err(kube::Error::Api(status)) if status.code == 400 => Ok(Vec::new()),
@@ -168,21 +158,22 @@ impl Nodes {
 
 fn is_at_rest(cluster: &EtcdCluster) -> bool {
     cluster.status.as_ref().is_some_and(|status| {
-        let is_ready = status
-            .conditions
-            .iter()
-            .any(|condition| condition.type_ == "Ready" && condition.status == "True");
+        let is_ready = condition::is_true(&status.conditions, ConditionType::Ready);
         is_ready && Some(status.observed_generation) == cluster.metadata.generation
     })
 }
 
 /// Boot etcd and the API servers may be on control-plane nodes that the cluster does not select.
 fn selectors(cluster: &EtcdCluster) -> Vec<String> {
+    let is_covered = cluster.spec.node_selector().contains_key(CONTROL_PLANE_LABEL);
+    let own = (!is_covered).then(|| selector(cluster));
+    std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain(own).collect()
+}
+
+/// The cluster's node selector, as `key=value,…`.
+pub(crate) fn selector(cluster: &EtcdCluster) -> String {
     let labels = cluster.spec.node_selector();
-    let own =
-        labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",");
-    let is_covered = labels.contains_key(CONTROL_PLANE_LABEL);
-    std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain((!is_covered).then_some(own)).collect()
+    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
 async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByName>>>) {

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::observe;
 use super::status::Failure;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::{MemberExt as _, Request, backups, members};
 use crate::stores::{self, StoreError};
 use crate::uploads::Upload;
@@ -21,7 +21,7 @@ pub(super) async fn set_cluster_name(
     context: &Context,
     backup: &EtcdBackup,
     cluster: &str,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let patch = Patch::Merge(json!({"spec": {"clusterName": cluster}}));
     let patched = context
         .api::<EtcdBackup>()
@@ -38,7 +38,7 @@ pub(super) async fn request_backup(
     run: &Run,
     cluster: &EtcdCluster,
     member: &EtcdMember,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let policy = backup.spec.backup_policy.clone().unwrap_or_default();
     let request = BackupRequest {
         name: backup.name_any(),
@@ -77,7 +77,7 @@ pub(super) async fn withdraw_backups(
     backup: &EtcdBackup,
     run: &Run,
     members: &[EtcdMember],
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let name = backup.name_any();
     backups::withdraw(context, members, |request| request.name == name && request.id == run.id)
         .await
@@ -137,7 +137,7 @@ pub(super) async fn request_drill(
     backup: &EtcdBackup,
     member: &EtcdMember,
     drill: &Drill,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     if let Some(other) = &member.spec.drill {
         let all = observe::all_backups(context).await?;
         let mut drills = all.iter().filter_map(observe::last_drill);
@@ -161,7 +161,7 @@ pub(super) async fn withdraw_drill(
     context: &Context,
     member: &EtcdMember,
     drill: &Drill,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let edit =
         |spec: &mut EtcdMemberSpec| drop(spec.drill.take_if(|request| request.id == drill.id));
     members::change(context, member, edit).await.map(drop)

@@ -23,7 +23,7 @@ pub use status::BackupReason;
 use tracing::Instrument as _;
 
 use crate::context::Context;
-use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError, api_error};
+use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError, Result, api_error};
 
 /// An EtcdBackup that cannot be decoded fails only its own reconcile.
 type Watched = DeserializeGuard<EtcdBackup>;
@@ -46,7 +46,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-async fn dispatch(cached: Arc<Watched>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn dispatch(cached: Arc<Watched>, context: Arc<Context>) -> Result<Action> {
     // During an etcd alarm the Lease is not held either. No status could be written then, and
     // reading a snapshot would block the defragmentation.
     if !context.lease.is_held() || context.is_stopping() {

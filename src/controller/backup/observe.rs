@@ -14,38 +14,18 @@ use kube::ResourceExt as _;
 
 use super::status::{BackupReason, Failure, Outcome};
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
-use crate::objects::{MemberExt as _, backups, list_readable, members};
+use crate::error::Result;
+use crate::objects::{MemberExt as _, backups, list_readable};
 
 /// The default of `spec.backupPolicy.timeoutInSecond`.
 const DEFAULT_TIMEOUT_SECONDS: i64 = 600;
 
-pub(super) async fn cluster(
-    context: &Context,
-    backup: &EtcdBackup,
-) -> Result<Option<EtcdCluster>, ControllerError> {
-    let cluster = context.clusters().get_opt(&backup.spec.cluster_name).await;
-    cluster.map_err(api_error("reading an EtcdCluster"))
-}
-
-pub(super) async fn member(
-    context: &Context,
-    backup: &EtcdBackup,
-    node: &str,
-) -> Result<Option<EtcdMember>, ControllerError> {
-    let name = members::name_of(&backup.spec.cluster_name, node);
-    context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))
-}
-
-pub(super) async fn all_backups(context: &Context) -> Result<Vec<EtcdBackup>, ControllerError> {
+pub(super) async fn all_backups(context: &Context) -> Result<Vec<EtcdBackup>> {
     list_readable(&context.api(), "listing EtcdBackups").await
 }
 
 /// The name of the EtcdCluster that serves at one of these endpoints.
-pub(super) async fn cluster_at(
-    context: &Context,
-    endpoints: &[String],
-) -> Result<Option<String>, ControllerError> {
+pub(super) async fn cluster_at(context: &Context, endpoints: &[String]) -> Result<Option<String>> {
     let clusters = list_readable(&context.clusters(), "listing EtcdClusters").await?;
     Ok(clusters.iter().find(|cluster| serves_at(cluster, endpoints)).map(EtcdCluster::name_any))
 }

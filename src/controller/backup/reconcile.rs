@@ -11,8 +11,8 @@ use etcd_operator_types::Timestamp;
 use super::status::{Failure, Outcome};
 use super::{apply, observe, status};
 use crate::context::Context;
-use crate::error::{AFTER_ERROR, ControllerError};
-use crate::objects::members;
+use crate::error::{AFTER_ERROR, Result};
+use crate::objects::{clusters, members};
 use crate::uploads::UploadState;
 
 /// The longest requeue interval. The clock may be set, and not every change is watched.
@@ -23,7 +23,7 @@ const WHILE_DRILLING: Duration = Duration::from_secs(5);
 /// The cluster is unknown, or the node has too many requests.
 const WHILE_BLOCKED: Duration = Duration::from_secs(10);
 
-type Requeue = Result<Duration, ControllerError>;
+type Requeue = Result<Duration>;
 
 /// Continues the run that is in progress, or starts one that is due. Drills run in between.
 pub(super) async fn reconcile(context: &Context, backup: &EtcdBackup) -> Requeue {
@@ -70,7 +70,7 @@ async fn continue_on_nodes(
     run: &Run,
     now: Timestamp,
 ) -> Requeue {
-    let Some(cluster) = observe::cluster(context, backup).await? else {
+    let Some(cluster) = clusters::find(context, &backup.spec.cluster_name).await? else {
         return finish(context, backup, Failure::no_cluster(backup).into(), now).await;
     };
     let members = members::list(context, &backup.spec.cluster_name).await?;
@@ -105,7 +105,7 @@ async fn continue_upload(
         Some(UploadState::Finished(result)) => Some(result),
         None => None,
     };
-    let Some(cluster) = observe::cluster(context, backup).await? else {
+    let Some(cluster) = clusters::find(context, &backup.spec.cluster_name).await? else {
         return finish(context, backup, Failure::no_cluster(backup).into(), now).await;
     };
     let members = members::list(context, &backup.spec.cluster_name).await?;
@@ -137,10 +137,10 @@ async fn finish(
 
 async fn reconcile_drill(context: &Context, backup: &EtcdBackup, now: Timestamp) -> Requeue {
     let Some(spec) = &backup.spec.restore_drill else { return remove_drill(context, backup).await };
-    let cluster = observe::cluster(context, backup).await?;
+    let cluster = clusters::find(context, &backup.spec.cluster_name).await?;
     let running = observe::last_drill(backup).filter(|drill| drill.succeeded.is_none());
     let member = match running {
-        Some(drill) => observe::member(context, backup, &drill.node).await?,
+        Some(drill) => members::find(context, &backup.spec.cluster_name, &drill.node).await?,
         None => None,
     };
     let on_node = member.as_ref().zip(running);
@@ -172,7 +172,8 @@ async fn reconcile_drill(context: &Context, backup: &EtcdBackup, now: Timestamp)
 /// Cleans up after `spec.restoreDrill` was removed.
 async fn remove_drill(context: &Context, backup: &EtcdBackup) -> Requeue {
     if let Some(drill) = observe::last_drill(backup) {
-        if let Some(member) = observe::member(context, backup, &drill.node).await? {
+        if let Some(member) = members::find(context, &backup.spec.cluster_name, &drill.node).await?
+        {
             apply::withdraw_drill(context, &member, drill).await?;
         }
         status::clear_drill(context, backup).await?;

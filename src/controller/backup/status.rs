@@ -18,7 +18,7 @@ use kube::{Resource as _, ResourceExt as _};
 use strum::{Display, EnumString, VariantArray};
 
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::stores::StoreError;
 use crate::uploads::UploadResult;
 
@@ -144,7 +144,7 @@ pub(super) async fn reject_endpoints(
     context: &Context,
     backup: &EtcdBackup,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let message = format!(
         "spec.etcdEndpoints: no EtcdCluster in this namespace serves at {}; set spec.clusterName \
          instead",
@@ -158,15 +158,12 @@ pub(super) async fn reject_schedule(
     backup: &EtcdBackup,
     error: &ScheduleError,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let status = rejected(backup, BackupReason::ScheduleInvalid, &error.to_string(), now);
     write(context, backup, status).await
 }
 
-pub(super) async fn accept_schedule(
-    context: &Context,
-    backup: &EtcdBackup,
-) -> Result<(), ControllerError> {
+pub(super) async fn accept_schedule(context: &Context, backup: &EtcdBackup) -> Result<()> {
     let status = EtcdBackupStatus {
         reason: String::new(),
         message: String::new(),
@@ -182,7 +179,7 @@ pub(super) async fn start_run(
     backup: &EtcdBackup,
     due: Timestamp,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let run = Run {
         id: unique_id("run"),
         due: due.to_string(),
@@ -204,7 +201,7 @@ pub(super) async fn select_node(
     run: &Run,
     node: NodeName,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let run = Run { node: Some(node.0), asked: Some(now.to_string()), ..run.clone() };
     write(context, backup, EtcdBackupStatus { run: Some(run), ..current(backup) }).await
 }
@@ -215,7 +212,7 @@ pub(super) async fn finish_run(
     mut outcome: Outcome,
     requested_copies: usize,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     outcome.copies.sort_by_key(|copy| Reverse(copy.taken.revision));
     let (reason, message) = match outcome.copies.first() {
         Some(newest) => describe_success(newest, &outcome, requested_copies),
@@ -285,7 +282,7 @@ pub(super) async fn start_drill(
     node: NodeName,
     path: String,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let mut status = current(backup);
     status.drill = Some(Drill {
         id: unique_id("drill"),
@@ -303,7 +300,7 @@ pub(super) async fn finish_drill(
     backup: &EtcdBackup,
     outcome: drill::Outcome,
     now: Timestamp,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let succeeded = matches!(outcome, drill::Outcome::Succeeded(_));
     let message = match outcome {
         drill::Outcome::Succeeded(message) | drill::Outcome::Failed(message) => truncate(&message),
@@ -328,10 +325,7 @@ pub(super) async fn finish_drill(
     Ok(())
 }
 
-pub(super) async fn clear_drill(
-    context: &Context,
-    backup: &EtcdBackup,
-) -> Result<(), ControllerError> {
+pub(super) async fn clear_drill(context: &Context, backup: &EtcdBackup) -> Result<()> {
     write(context, backup, EtcdBackupStatus { drill: None, ..current(backup) }).await
 }
 
@@ -377,11 +371,7 @@ fn truncate(message: &str) -> String {
 }
 
 /// Writes the status if it differs. This fails if the object has changed since it was read.
-async fn write(
-    context: &Context,
-    backup: &EtcdBackup,
-    status: EtcdBackupStatus,
-) -> Result<(), ControllerError> {
+async fn write(context: &Context, backup: &EtcdBackup, status: EtcdBackupStatus) -> Result<()> {
     if status == current(backup) {
         return Ok(());
     }

@@ -28,7 +28,7 @@ use tracing::Instrument as _;
 use self::observe::Outline;
 pub use self::validate::{PodError, check_pod};
 use crate::context::Context;
-use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
+use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError, Result};
 use crate::metrics::Outcome;
 use crate::mode;
 
@@ -53,7 +53,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action> {
     let (cluster, name) = (&outline.0, outline.name_any());
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
     let is_datastore = is_ours && mode::of(cluster, &[]).serves_api;

@@ -9,7 +9,7 @@ use super::apply::{self, End};
 use super::view::View;
 use super::{observe, remember, resources, status};
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::restore;
 use crate::state::ClusterState;
 
@@ -19,7 +19,7 @@ pub(super) async fn reconcile(
     context: &Context,
     name: &str,
     state: &mut ClusterState,
-) -> Result<End, ControllerError> {
+) -> Result<End> {
     let view =
         observe::view(context, name, &mut state.connections, &mut state.caches, &state.health);
     let Some(mut view) = view.await? else {
@@ -48,7 +48,7 @@ async fn run(
     context: &Context,
     view: &mut View,
     state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
+) -> Result<Option<End>> {
     let ClusterState {
         connections, health, lifecycle, membership, pivot, published, reported, ..
     } = state;
@@ -84,11 +84,7 @@ async fn run(
 }
 
 /// The status is written before the step, because a step may take the API down for a moment.
-async fn next_step(
-    context: &Context,
-    view: &View,
-    state: &mut ClusterState,
-) -> Result<End, ControllerError> {
+async fn next_step(context: &Context, view: &View, state: &mut ClusterState) -> Result<End> {
     let observed = observe::observed(context, view, state);
     let decision = Decision::of(&observed);
     tracing::debug!(plan = ?decision.plan, "planned");

@@ -13,12 +13,14 @@ use etcd_operator_pki::Ca;
 
 use etcd_operator_plan::lifecycle::preflight::ApiServerClient;
 use etcd_operator_plan::{Mode, Readiness, admission};
-use etcd_operator_types::{MemberId, NodeName, PivotPhase, Ports, Timestamp, url};
+use etcd_operator_types::{
+    HoldReason, MemberId, NodeName, PivotPhase, Ports, Timestamp, names, url,
+};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::error::{CaError, ControllerError, ReadError};
+use crate::error::{CaError, ControllerError, ReadError, Result};
 use crate::mode;
 use crate::nodes::{self, ips};
 use crate::objects::MemberExt as _;
@@ -83,6 +85,11 @@ impl View {
         first
             .filter(|port| self.mode.has_own_ports && *port <= Ports::LAST)
             .map_or(Ports::SELF_HOSTED, Ports::starting_at)
+    }
+
+    /// The hold that an administrator has overridden.
+    pub(crate) fn overruled(&self) -> Option<HoldReason> {
+        self.cluster.annotations().get(names::OVERRULE)?.parse().ok()
     }
 
     /// The step that another controller has announced, while it may still be in progress.
@@ -213,20 +220,16 @@ impl View {
     }
 
     /// The EtcdMember of a node that a step names.
-    pub(crate) fn require(&self, node: &NodeName) -> Result<&EtcdMember, ControllerError> {
+    pub(crate) fn require(&self, node: &NodeName) -> Result<&EtcdMember> {
         self.member_of(node.as_str()).ok_or_else(|| ControllerError::NoMemberObject(node.clone()))
     }
 
     /// The same with its seat.
-    pub(crate) fn require_seat(
-        &self,
-        node: &NodeName,
-    ) -> Result<(&EtcdMember, &Seat), ControllerError> {
+    pub(crate) fn require_seat(&self, node: &NodeName) -> Result<(&EtcdMember, &Seat)> {
         let member = self.require(node)?;
-        Ok((
-            member,
-            member.spec.seat.as_ref().ok_or_else(|| ControllerError::NoSeat(node.clone()))?,
-        ))
+        let seat =
+            member.spec.seat.as_ref().ok_or_else(|| ControllerError::NoSeat(node.clone()))?;
+        Ok((member, seat))
     }
 
     pub(crate) fn boot_member(&self) -> Option<&EtcdMember> {
@@ -243,8 +246,13 @@ impl View {
 
 /// etcd.
 impl View {
-    pub(crate) fn reading(&self) -> Result<&Reading, ControllerError> {
+    pub(crate) fn reading(&self) -> Result<&Reading> {
         Ok(self.etcd.as_ref().map_err(Arc::clone)?)
+    }
+
+    /// The ID of the cluster that responds.
+    pub(crate) fn cluster_id(&self) -> Option<String> {
+        Some(self.etcd.as_ref().ok()?.cluster_id.to_string())
     }
 
     /// The listed members. There are none if etcd could not be read.
@@ -267,15 +275,9 @@ impl View {
     /// Boot etcd's member ID, as recorded or as listed.
     pub(crate) fn boot_id(&self) -> Option<MemberId> {
         let endpoint = self.boot_endpoint()?;
-        let recorded = self
-            .status
-            .pivot
-            .as_ref()
-            .and_then(|pivot| pivot.boot_member_id.as_deref()?.parse().ok());
-        let listed = || {
-            self.listed().iter().find(|member| member.client_urls.iter().any(|url| url == endpoint))
-        };
-        recorded.or_else(|| Some(listed()?.id))
+        let recorded = || self.status.pivot.as_ref()?.boot_member_id.as_deref()?.parse().ok();
+        let is_boot = |member: &&Listed| member.client_urls.iter().any(|url| url == endpoint);
+        recorded().or_else(|| Some(self.listed().iter().find(is_boot)?.id))
     }
 
     pub(crate) fn is_boot_listed(&self) -> bool {
@@ -284,10 +286,8 @@ impl View {
 
     /// The member ID in an order, if that is for the cluster that responds.
     pub(crate) fn ordered_id(&self, member: &EtcdMember) -> Option<MemberId> {
-        let cluster = self.etcd.as_ref().ok()?.cluster_id.to_string();
-        member
-            .member_id()
-            .filter(|_| member.order().is_some_and(|order| order.cluster_id == Some(cluster)))
+        let (ordered, responding) = (member.order()?.cluster_id.as_ref()?, self.cluster_id()?);
+        member.member_id().filter(|_| *ordered == responding)
     }
 
     /// The listed member whose ID is in the order.
@@ -317,9 +317,14 @@ impl View {
         self.listed_member(member).is_some_and(|listed| !listed.is_learner)
     }
 
+    /// Like [`Self::ordered_member`], whichever cluster the order names.
+    pub(crate) fn by_member_id(&self, member: &EtcdMember) -> Option<&Listed> {
+        self.by_id(member.member_id()?)
+    }
+
     /// Whether the member whose ID is in the order is healthy.
     pub(crate) fn is_healthy(&self, member: &EtcdMember) -> bool {
-        member.member_id().and_then(|id| self.by_id(id)).is_some_and(Listed::is_healthy)
+        self.by_member_id(member).is_some_and(Listed::is_healthy)
     }
 
     fn listed_at(&self, order: &OrderSpec) -> Option<&Listed> {

@@ -5,7 +5,7 @@ use etcd_operator_types::Timestamp;
 
 use super::{Request, members};
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 
 /// How many of each kind of the operator's own backups a node keeps.
 const KEEP: u32 = 3;
@@ -18,7 +18,7 @@ pub(crate) async fn request(
     kind: Request,
     timeout_seconds: i64,
     now: Timestamp,
-) -> Result<String, ControllerError> {
+) -> Result<String> {
     let request = BackupRequest {
         name: kind.name().into(),
         id: kind.id(now),
@@ -54,7 +54,7 @@ pub(crate) async fn withdraw(
     context: &Context,
     members: &[EtcdMember],
     is_over: impl Fn(&BackupRequest) -> bool,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     for member in members {
         if open(member).any(&is_over) {
             members::change(context, member, |spec| {

@@ -7,20 +7,21 @@ use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 
 /// Keeps a standalone cluster's object until its members' data is archived.
 pub(crate) const FINALIZER: &str = "etcd.database.coreos.com/archive";
 
-pub(crate) async fn get(context: &Context, name: &str) -> Result<EtcdCluster, ControllerError> {
+pub(crate) async fn get(context: &Context, name: &str) -> Result<EtcdCluster> {
     context.clusters().get(name).await.map_err(api_error("reading the EtcdCluster"))
 }
 
+pub(crate) async fn find(context: &Context, name: &str) -> Result<Option<EtcdCluster>> {
+    context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))
+}
+
 /// Writes the object's status, and returns the object as stored.
-pub(crate) async fn replace_status(
-    context: &Context,
-    object: EtcdCluster,
-) -> Result<EtcdCluster, ControllerError> {
+pub(crate) async fn replace_status(context: &Context, object: EtcdCluster) -> Result<EtcdCluster> {
     let written = context
         .clusters()
         .replace_status(&object.name_any(), &PostParams::default(), &object)
@@ -32,7 +33,7 @@ pub(crate) async fn set_status(
     context: &Context,
     cluster: &EtcdCluster,
     status: EtcdClusterStatus,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     replace_status(context, EtcdCluster { status: Some(status), ..cluster.clone() }).await
 }
 
@@ -41,7 +42,7 @@ pub(crate) async fn set_intent(
     context: &Context,
     mut object: EtcdCluster,
     intent: Option<Intent>,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     object.status.get_or_insert_default().intent = intent;
     replace_status(context, object).await
 }
@@ -50,18 +51,12 @@ pub(crate) fn has_finalizer(cluster: &EtcdCluster) -> bool {
     cluster.finalizers().iter().any(|finalizer| finalizer == FINALIZER)
 }
 
-pub(crate) async fn add_finalizer(
-    context: &Context,
-    cluster: &EtcdCluster,
-) -> Result<(), ControllerError> {
+pub(crate) async fn add_finalizer(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let finalizers = [cluster.finalizers(), &[FINALIZER.to_owned()]].concat();
     set_finalizers(context, cluster, &finalizers).await.map_err(api_error("setting the finalizer"))
 }
 
-pub(crate) async fn remove_finalizer(
-    context: &Context,
-    cluster: &EtcdCluster,
-) -> Result<(), ControllerError> {
+pub(crate) async fn remove_finalizer(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let mut finalizers = cluster.finalizers().to_vec();
     finalizers.retain(|finalizer| finalizer != FINALIZER);
     set_finalizers(context, cluster, &finalizers).await.map_err(api_error("removing the finalizer"))

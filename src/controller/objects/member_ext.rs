@@ -40,6 +40,11 @@ pub(crate) trait MemberExt {
         self.keeper()?.phase()
     }
 
+    /// Whether its keeper has carried out the request with this ID.
+    fn has_finished(&self, id: &str) -> bool {
+        self.keeper().is_some_and(|keeper| keeper.consumed.iter().any(|done| done == id))
+    }
+
     fn pod_status(&self) -> Option<&PodStatus> {
         self.object().status.as_ref()?.pod.as_ref()
     }

@@ -8,26 +8,29 @@ use kube::ResourceExt as _;
 use kube::api::{ListParams, ObjectMeta, PostParams};
 
 use crate::context::Context;
-use crate::error::{ControllerError, api_error, is_conflict};
+use crate::error::{ControllerError, Result, api_error, is_conflict};
 
 /// The name of a node's EtcdMember.
 pub(crate) fn name_of(cluster: &str, node: &str) -> String {
     format!("{cluster}-{node}")
 }
 
-pub(crate) async fn list(
-    context: &Context,
-    cluster: &str,
-) -> Result<Vec<EtcdMember>, ControllerError> {
+pub(crate) async fn list(context: &Context, cluster: &str) -> Result<Vec<EtcdMember>> {
     let params = ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
     Ok(context.members().list(&params).await.map_err(api_error("listing EtcdMembers"))?.items)
 }
 
-/// Reads the current version of an EtcdMember.
-pub(crate) async fn reload(
+pub(crate) async fn find(
     context: &Context,
-    member: &EtcdMember,
-) -> Result<EtcdMember, ControllerError> {
+    cluster: &str,
+    node: &str,
+) -> Result<Option<EtcdMember>> {
+    let member = context.members().get_opt(&name_of(cluster, node)).await;
+    member.map_err(api_error("reading an EtcdMember"))
+}
+
+/// Reads the current version of an EtcdMember.
+pub(crate) async fn reload(context: &Context, member: &EtcdMember) -> Result<EtcdMember> {
     context.members().get(&member.name_any()).await.map_err(api_error("reading an EtcdMember"))
 }
 
@@ -62,7 +65,7 @@ pub(crate) async fn create(
     name: &str,
     owners: Option<Vec<OwnerReference>>,
     spec: EtcdMemberSpec,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let labels = [(CLUSTER_LABEL.to_owned(), spec.cluster_name.clone())].into();
     let metadata = ObjectMeta {
         name: Some(name.to_owned()),
@@ -79,7 +82,7 @@ pub(crate) async fn create(
 
 /// An object that exists and was not listed has lost its label, or another replica has just created
 /// it.
-async fn restore_label(context: &Context, wanted: &EtcdMember) -> Result<(), ControllerError> {
+async fn restore_label(context: &Context, wanted: &EtcdMember) -> Result<()> {
     let (name, mut existing) = (wanted.name_any(), reload(context, wanted).await?);
     let describe =
         |spec: &EtcdMemberSpec| format!("node {} of cluster {}", spec.node_name, spec.cluster_name);
@@ -98,7 +101,7 @@ pub(crate) async fn change(
     context: &Context,
     member: &EtcdMember,
     edit: impl Fn(&mut EtcdMemberSpec),
-) -> Result<EtcdMember, ControllerError> {
+) -> Result<EtcdMember> {
     let mut base = member.clone();
     loop {
         let mut changed = base.clone();
@@ -106,11 +109,8 @@ pub(crate) async fn change(
         if changed.spec == base.spec {
             return Ok(changed);
         }
-        let error = match context
-            .members()
-            .replace(&member.name_any(), &PostParams::default(), &changed)
-            .await
-        {
+        let (api, params) = (context.members(), PostParams::default());
+        let error = match api.replace(&member.name_any(), &params, &changed).await {
             Ok(written) => return Ok(written),
             Err(error) => api_error("updating an EtcdMember")(error),
         };
@@ -130,7 +130,7 @@ pub(crate) async fn update(
     context: &Context,
     member: &EtcdMember,
     edit: impl Fn(&mut EtcdMemberSpec),
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     Ok(change(context, member, edit).await?.spec != member.spec)
 }
 
@@ -139,7 +139,7 @@ pub(crate) async fn update_seat(
     context: &Context,
     member: &EtcdMember,
     edit: impl Fn(&mut Seat),
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     update(context, member, |spec| spec.seat.iter_mut().for_each(&edit)).await
 }
 
@@ -148,7 +148,7 @@ pub(crate) async fn update_order(
     context: &Context,
     member: &EtcdMember,
     edit: impl Fn(&mut OrderSpec),
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let edit = |seat: &mut Seat| {
         let before = seat.order.clone();
         edit(&mut seat.order);
@@ -162,7 +162,7 @@ pub(crate) async fn set_owners(
     context: &Context,
     member: &EtcdMember,
     owners: Option<Vec<OwnerReference>>,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     if owners.is_none() || member.metadata.owner_references == owners {
         return Ok(());
     }

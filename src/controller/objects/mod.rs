@@ -13,13 +13,10 @@ use kube::api::{Api, ListParams, PatchParams};
 pub(crate) use member_ext::MemberExt;
 pub(crate) use request::Request;
 
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 
 /// Lists all objects of a kind in the namespace. One that cannot be decoded is logged and left out.
-pub(crate) async fn list_readable<K>(
-    api: &Api<K>,
-    what: &'static str,
-) -> Result<Vec<K>, ControllerError>
+pub(crate) async fn list_readable<K>(api: &Api<K>, what: &'static str) -> Result<Vec<K>>
 where
     K: kube::Resource<DynamicType = (), Scope = k8s_openapi::NamespaceResourceScope>,
     K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,

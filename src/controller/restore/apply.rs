@@ -8,9 +8,9 @@ use etcd_operator_plan::backup::restore::{BACKUP_TIMEOUT, Location};
 use etcd_operator_types::names::OVERRULE;
 use kube::ResourceExt as _;
 
-use super::{history, observe};
+use super::history;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{Request, backups, clusters, members};
 
 /// Records that a restore must never start, even if a tool re-creates its object.
@@ -18,7 +18,7 @@ pub(super) async fn reject(
     context: &Context,
     restore: &EtcdRestore,
     cluster: &EtcdCluster,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let id = history::restore_id(restore);
     edit_status(context, cluster, |status| history::remember(status, [id])).await
 }
@@ -29,7 +29,7 @@ pub(super) async fn activate(
     restore: &EtcdRestore,
     cluster: &EtcdCluster,
     location: &Location,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let (node, path) = (location.node.to_string(), location.path.clone());
     tracing::warn!(node, path, "starting a restore");
     // The node may have requests from a cancelled restore, or from a restored datastore.
@@ -44,7 +44,7 @@ pub(super) async fn deactivate(
     context: &Context,
     cluster: &EtcdCluster,
     active: &Restore,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     withdraw_requests(context, cluster, &active.node).await?;
     let edit = |status: &mut EtcdClusterStatus| {
         status.restore = None;
@@ -60,7 +60,7 @@ pub(super) async fn request_verification(
     active: &Restore,
     member: &EtcdMember,
     remote: Option<RemoteBackup>,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let accepts_any_cluster =
         restore.annotations().get(OVERRULE).is_some_and(|value| value == ANOTHER_CLUSTER);
     let request = RestoreRequest {
@@ -78,24 +78,18 @@ pub(super) async fn record_verified(
     context: &Context,
     cluster: &EtcdCluster,
     active: &Restore,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let verified = Restore { proven: true, ..active.clone() };
     edit_status(context, cluster, |status| status.restore = Some(verified)).await
 }
 
 /// Requests the backup of the data that will be replaced.
-pub(super) async fn request_backup(
-    context: &Context,
-    member: &EtcdMember,
-) -> Result<(), ControllerError> {
+pub(super) async fn request_backup(context: &Context, member: &EtcdMember) -> Result<()> {
     let timeout = BACKUP_TIMEOUT.as_secs().cast_signed();
     backups::request(context, member, Request::BeforeRestore, timeout, clock::now()).await.map(drop)
 }
 
-pub(super) async fn withdraw_backup(
-    context: &Context,
-    member: &EtcdMember,
-) -> Result<(), ControllerError> {
+pub(super) async fn withdraw_backup(context: &Context, member: &EtcdMember) -> Result<()> {
     members::change(context, member, remove_backup_request).await.map(drop)
 }
 
@@ -104,7 +98,7 @@ pub(super) async fn commit(
     context: &Context,
     restore: &EtcdRestore,
     member: &EtcdMember,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     // The log keeps where the previous data is, because the restore may replace the status.
     let announcement = restore.status.as_ref().map(|status| &status.message);
     tracing::warn!(
@@ -120,12 +114,10 @@ pub(super) async fn commit(
     members::change(context, member, edit).await.map(drop)
 }
 
-async fn withdraw_requests(
-    context: &Context,
-    cluster: &EtcdCluster,
-    node: &str,
-) -> Result<(), ControllerError> {
-    let Some(member) = observe::member(context, cluster, node).await? else { return Ok(()) };
+async fn withdraw_requests(context: &Context, cluster: &EtcdCluster, node: &str) -> Result<()> {
+    let Some(member) = members::find(context, &cluster.name_any(), node).await? else {
+        return Ok(());
+    };
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.restore = None;
         remove_backup_request(spec);
@@ -141,7 +133,7 @@ async fn edit_status(
     context: &Context,
     cluster: &EtcdCluster,
     edit: impl FnOnce(&mut EtcdClusterStatus),
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let mut status = cluster.status.clone().unwrap_or_default();
     edit(&mut status);
     clusters::set_status(context, cluster, status).await.map(drop)

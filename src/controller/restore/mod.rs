@@ -23,7 +23,7 @@ pub use status::RestoreReason;
 use tracing::Instrument as _;
 
 use crate::context::Context;
-use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
+use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError, Result};
 
 /// An EtcdRestore that cannot be decoded fails only its own reconcile.
 type Watched = DeserializeGuard<EtcdRestore>;
@@ -38,7 +38,7 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-async fn dispatch(cached: Arc<Watched>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn dispatch(cached: Arc<Watched>, context: Arc<Context>) -> Result<Action> {
     let is_finished = cached.0.as_ref().is_ok_and(observe::is_finished);
     if !context.lease.is_held() || context.is_stopping() || is_finished {
         return Ok(Action::await_change());

@@ -15,33 +15,13 @@ use kube::ResourceExt as _;
 use super::history::restore_id;
 use super::status;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::mode;
-use crate::objects::{Request, members};
+use crate::objects::Request;
 use crate::stores::{self, StoreError};
 
-pub(super) async fn restore(
-    context: &Context,
-    name: &str,
-) -> Result<Option<EtcdRestore>, ControllerError> {
+pub(super) async fn restore(context: &Context, name: &str) -> Result<Option<EtcdRestore>> {
     context.restores().get_opt(name).await.map_err(api_error("reading an EtcdRestore"))
-}
-
-pub(super) async fn cluster(
-    context: &Context,
-    restore: &EtcdRestore,
-) -> Result<Option<EtcdCluster>, ControllerError> {
-    let cluster = context.clusters().get_opt(&restore.spec.etcd_cluster.name).await;
-    cluster.map_err(api_error("reading an EtcdCluster"))
-}
-
-pub(super) async fn member(
-    context: &Context,
-    cluster: &EtcdCluster,
-    node: &str,
-) -> Result<Option<EtcdMember>, ControllerError> {
-    let name = members::name_of(&cluster.name_any(), node);
-    context.members().get_opt(&name).await.map_err(api_error("reading an EtcdMember"))
 }
 
 /// Every node can fetch a backup from an object store.
@@ -61,7 +41,7 @@ pub(super) async fn locations_in_store(
 pub(super) async fn locations_on_nodes(
     context: &Context,
     restore: &EtcdRestore,
-) -> Result<Vec<Location>, ControllerError> {
+) -> Result<Vec<Location>> {
     let spec = restore.spec.node.clone().unwrap_or_default();
     if spec.backup_name.is_empty() {
         return Ok(vec![Location { node: NodeName(spec.node_name), path: spec.path }]);

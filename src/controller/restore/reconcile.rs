@@ -6,24 +6,22 @@ use etcd_operator_api::restore::Restore;
 use etcd_operator_api::{EtcdCluster, EtcdRestore};
 use etcd_operator_client::clock;
 use etcd_operator_plan::backup::restore::{Action, Failure, Pending, Step, choose};
+use kube::ResourceExt as _;
 
 use super::history::restore_id;
 use super::status::{POLL, Status};
 use super::{apply, observe, status};
 use crate::context::Context;
-use crate::error::ControllerError;
-use crate::objects::list_readable;
+use crate::error::Result;
+use crate::objects::{clusters, list_readable, members};
 use crate::stores;
 
 /// The time for clients to read the announcement. `kubectl etcd restore` polls twice a second.
 const ANNOUNCEMENT: Duration = Duration::from_secs(3);
 
 /// Takes the next step of a restore, and returns the requeue interval.
-pub(super) async fn reconcile(
-    context: &Context,
-    restore: &EtcdRestore,
-) -> Result<Duration, ControllerError> {
-    let Some(cluster) = observe::cluster(context, restore).await? else {
+pub(super) async fn reconcile(context: &Context, restore: &EtcdRestore) -> Result<Duration> {
+    let Some(cluster) = clusters::find(context, &restore.spec.etcd_cluster.name).await? else {
         return Status::no_cluster(restore).write(context, restore).await;
     };
     let active = observe::recorded(&cluster).cloned().unwrap_or_default();
@@ -47,11 +45,7 @@ pub(super) async fn reconcile(
 }
 
 /// Finds the backup and a node for it, and records the restore as active.
-async fn start(
-    context: &Context,
-    restore: &EtcdRestore,
-    cluster: &EtcdCluster,
-) -> Result<Status, ControllerError> {
+async fn start(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster) -> Result<Status> {
     let locations = match restore.spec.bucket() {
         Some(bucket) => match observe::locations_in_store(context, bucket, cluster).await {
             Ok(locations) => locations,
@@ -72,8 +66,8 @@ async fn advance(
     restore: &EtcdRestore,
     cluster: &EtcdCluster,
     active: &Restore,
-) -> Result<Duration, ControllerError> {
-    let member = observe::member(context, cluster, &active.node).await?;
+) -> Result<Duration> {
+    let member = members::find(context, &cluster.name_any(), &active.node).await?;
     let Some(member) = member.filter(|member| member.spec.seat.is_some()) else {
         apply::deactivate(context, cluster, active).await?;
         return Status::abandoned(&Failure::MemberGone, active).write(context, restore).await;
@@ -122,10 +116,7 @@ async fn advance(
 ///
 /// If the keeper has already started, the result is adopted like any recovery. Otherwise it no
 /// longer starts, because the agent withdraws the request and other members join.
-pub(crate) async fn cancel_if_deleted(
-    context: &Context,
-    cluster: &EtcdCluster,
-) -> Result<bool, ControllerError> {
+pub(crate) async fn cancel_if_deleted(context: &Context, cluster: &EtcdCluster) -> Result<bool> {
     let Some(active) = observe::recorded(cluster) else { return Ok(false) };
     let restore = observe::restore(context, &active.name).await?;
     if restore.is_some_and(|restore| observe::is_active(&restore, active)) {
@@ -142,7 +133,7 @@ pub(crate) async fn fail_outdated(
     context: &Context,
     cluster: &str,
     done: &[String],
-) -> Result<Vec<String>, ControllerError> {
+) -> Result<Vec<String>> {
     let mut outdated = list_readable(&context.restores(), "listing EtcdRestores").await?;
     outdated.retain(|restore| !done.contains(&restore_id(restore)));
     for restore in outdated.iter().filter(|restore| !observe::is_finished(restore)) {

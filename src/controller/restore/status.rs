@@ -13,7 +13,7 @@ use kube::api::PostParams;
 use strum::{Display, EnumString, VariantArray};
 
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::{Request, backups};
 use crate::stores::StoreError;
 
@@ -62,11 +62,7 @@ impl Status {
     }
 
     /// Writes the status if it differs, and returns the requeue interval.
-    pub(super) async fn write(
-        self,
-        context: &Context,
-        restore: &EtcdRestore,
-    ) -> Result<Duration, ControllerError> {
+    pub(super) async fn write(self, context: &Context, restore: &EtcdRestore) -> Result<Duration> {
         let status = Some(EtcdRestoreStatus {
             succeeded: self.reason == RestoreReason::Restored,
             phase: self.reason.phase().map(|phase| phase.to_string()).unwrap_or_default(),
@@ -233,7 +229,7 @@ pub(super) async fn announce(
     context: &Context,
     restore: &EtcdRestore,
     member: &EtcdMember,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let Some(message) = announcement(member) else { return Ok(()) };
     Status::new(RestoreReason::Restoring, message).write(context, restore).await.map(drop)
 }

@@ -11,7 +11,7 @@ use etcd_operator_types::ClusterId;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 
-use crate::error::{ControllerError, EndpointError, ReadError};
+use crate::error::{ControllerError, EndpointError, ReadError, Result};
 
 /// How long a read may take.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,7 +59,7 @@ impl Connections {
         self.clients.clear();
     }
 
-    pub(crate) async fn client(&mut self, url: &str) -> Result<Arc<dyn Endpoint>, ControllerError> {
+    pub(crate) async fn client(&mut self, url: &str) -> Result<Arc<dyn Endpoint>> {
         if let Some(client) = self.clients.get(url) {
             return Ok(client.clone());
         }
@@ -72,7 +72,7 @@ impl Connections {
     pub(crate) async fn clients(
         &mut self,
         urls: &[impl AsRef<str> + Sync],
-    ) -> Result<Vec<Arc<dyn Endpoint>>, ControllerError> {
+    ) -> Result<Vec<Arc<dyn Endpoint>>> {
         let mut clients = Vec::new();
         for url in urls {
             clients.push(self.client(url.as_ref()).await?);

@@ -9,7 +9,7 @@ use crate::cluster::observe::{self, admission, maintenance};
 use crate::cluster::status;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::state::ClusterState;
 
 /// How many steps are kept for Events, until those can be written again.
@@ -20,7 +20,7 @@ pub(crate) async fn run(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
+) -> Result<Option<End>> {
     if !maintenance::has_alarm(view) {
         return Ok(None);
     }
@@ -55,7 +55,7 @@ async fn repair(
     state: &mut ClusterState,
     observed: &Observed,
     step: &Step,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     if view.is_stale() || !admission::is_membership_unchanged(view, &mut state.connections).await {
         return Ok(());
     }

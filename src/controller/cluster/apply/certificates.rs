@@ -12,7 +12,7 @@ use kube::ResourceExt as _;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, members};
 
 #[derive(Debug, thiserror::Error)]
@@ -33,7 +33,7 @@ pub(crate) async fn sign(
     context: &Context,
     view: &View,
     unsigned: &mut BTreeMap<String, String>,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Ok(ca) = &view.ca else { return Ok(false) };
     let mut is_changed = false;
     for member in &view.members {
@@ -64,12 +64,8 @@ fn renewed(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Certifica
         (&member.spec.node_name, member.status.as_ref().and_then(|status| status.csr.as_ref()));
     let of_node = view.eligible_node(node).map(|node| view.own_ips(node)).unwrap_or_default();
     let mut ips = of_node.clone();
-    for address in member
-        .order()
-        .iter()
-        .flat_map(|order| [&order.peer_url, &order.client_url])
-        .filter_map(|url| url::address(url))
-    {
+    let urls = member.order().into_iter().flat_map(|order| [&order.peer_url, &order.client_url]);
+    for address in urls.filter_map(|url| url::address(url)) {
         if !ips.contains(&address.ip()) {
             ips.push(address.ip());
         }

@@ -9,7 +9,7 @@ use etcd_operator_plan::membership::confirm::{self, Confirmations, Learner};
 use crate::cluster::observe::{learners, seats};
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, members};
 use crate::state::{Health, Membership, Pivot};
 
@@ -18,7 +18,7 @@ pub(crate) async fn data_loss(
     view: &View,
     state: &mut Membership,
     pivot: &mut Pivot,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let reporting = view.seats().into_iter().filter(|member| seats::reports_loss(member));
     let unhealthy = reporting.filter_map(|member| {
         Some((view.by_id(member.member_id()?).filter(|listed| !listed.is_healthy())?.id, member))
@@ -33,7 +33,7 @@ pub(crate) async fn address_loss(
     view: &View,
     state: &mut Membership,
     pivot: &mut Pivot,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let moved = view.seats().into_iter().filter(|member| seats::may_have_moved(view, member));
     let suspects: Vec<_> = moved.map(|member| (member.node(), member)).collect();
     ask(context, view, Request::Address, &suspects, &mut state.address_loss, pivot).await
@@ -47,7 +47,7 @@ async fn ask<K: Ord + Clone>(
     suspects: &[(K, &EtcdMember)],
     confirmations: &mut Confirmations<K>,
     pivot: &mut Pivot,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     if view.etcd.is_err() {
         return Ok(false);
     }
@@ -74,7 +74,7 @@ pub(crate) async fn measure_learners(
     view: &View,
     health: &Health,
     state: &mut Membership,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     if view.etcd.is_err() {
         return Ok(false);
     }

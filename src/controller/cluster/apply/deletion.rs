@@ -12,7 +12,7 @@ use crate::cluster::resources::quorum_guards;
 use crate::cluster::status::deletion as status;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::objects::{MemberExt as _, clusters, members};
 use crate::state::{Published, Reported};
 
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     view: &View,
     published: &mut Published,
     reported: &mut Reported,
-) -> Result<Option<End>, ControllerError> {
+) -> Result<Option<End>> {
     let Some(deleted) = observe::ownership::deleted(view) else { return Ok(None) };
     let action = deleted.decide();
     if let Action::Stop(_) | Action::Finish = action {
@@ -49,11 +49,7 @@ pub(crate) async fn run(
     }
 }
 
-async fn stop_all(
-    context: &Context,
-    view: &View,
-    stopping: &Stopping,
-) -> Result<End, ControllerError> {
+async fn stop_all(context: &Context, view: &View, stopping: &Stopping) -> Result<End> {
     let cluster = view.name();
     for node in &stopping.create {
         let blank =
@@ -71,7 +67,7 @@ async fn stop_all(
     Ok(End::waiting(if has_written { AFTER_WRITE } else { WHILE_WAITING }))
 }
 
-async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(), ControllerError> {
+async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<()> {
     let (nonce, known) = (unique_id("retire"), member.known_order());
     let first = view.status.founding.as_ref().filter(|first| first.node == member.spec.node_name);
     let edit = |spec: &mut EtcdMemberSpec| {
@@ -97,7 +93,7 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
     Err(error)
 }
 
-async fn finish(context: &Context, view: &View) -> Result<(), ControllerError> {
+async fn finish(context: &Context, view: &View) -> Result<()> {
     for member in &view.members {
         if let Err(error) = members::set_owners(context, member, view.owners()).await {
             let message = format!(

@@ -16,7 +16,7 @@ use etcd_operator_types::{MemberId, url};
 
 use super::etcd::{Applied, StepResult, applied, voter_urls};
 use crate::cluster::view::View;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::state::{Connections, Listed};
 
 /// How long the signal may take after it was requested.
@@ -47,7 +47,7 @@ impl Leaving {
         view: &View,
         connections: &mut Connections,
         id: MemberId,
-    ) -> Result<Self, ControllerError> {
+    ) -> Result<Self> {
         view.reading()?;
         let others = connections.clients(&voter_urls(view, Some(id))).await?;
         let url = view.by_id(id).and_then(Listed::remote_client_url);

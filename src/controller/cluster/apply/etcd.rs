@@ -9,7 +9,7 @@ use etcd_operator_types::MemberId;
 use futures::future::join_all;
 
 use crate::cluster::view::View;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::state::{Connections, READ_TIMEOUT};
 
 /// What became of a step.
@@ -20,7 +20,7 @@ pub(crate) enum Applied {
     NotYet,
 }
 
-pub(super) type StepResult = Result<Applied, ControllerError>;
+pub(super) type StepResult = Result<Applied>;
 
 /// A transient rejection is not an error.
 pub(super) fn applied(call: &'static str, result: Result<(), EtcdError>) -> StepResult {
@@ -50,7 +50,7 @@ pub(super) fn voter_urls(view: &View, except: Option<MemberId>) -> Vec<&str> {
 pub(super) async fn any_voter(
     view: &View,
     connections: &mut Connections,
-) -> Result<Arc<dyn Endpoint>, ControllerError> {
+) -> Result<Arc<dyn Endpoint>> {
     view.reading()?;
     connections.client(voter_urls(view, None).first().ok_or(ControllerError::NoVoter)?).await
 }
@@ -60,7 +60,7 @@ pub(super) async fn any_voter(
 pub(super) async fn still_healthy(
     view: &View,
     connections: &mut Connections,
-) -> Result<Option<Vec<MemberStatus>>, ControllerError> {
+) -> Result<Option<Vec<MemberStatus>>> {
     let healthy = view.reading()?.members.iter().filter(|member| member.is_healthy());
     let urls: Vec<&str> = healthy.filter_map(|member| member.client_url()).collect();
     let clients = connections.clients(&urls).await?;

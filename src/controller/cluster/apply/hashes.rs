@@ -13,7 +13,7 @@ use etcd_operator_types::{MemberId, url};
 use super::etcd::{Applied, StepResult, any_voter, applied};
 use crate::cluster::observe::maintenance;
 use crate::cluster::view::View;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::state::{Connections, GateCheck, Health, Listed, Maintenance, Reading};
 
 /// How long a database that was read is assumed to stay in the page cache.
@@ -48,7 +48,7 @@ pub(super) async fn check_gate(
     health: &Health,
     connections: &mut Connections,
     state: &mut Maintenance,
-) -> Result<GateCheck, ControllerError> {
+) -> Result<GateCheck> {
     let (reading, boot) = (view.reading()?, view.boot_id());
     let new: Vec<&Listed> =
         reading.members.iter().filter(|member| Some(member.id) != boot).collect();
@@ -178,14 +178,8 @@ pub(super) async fn cache_databases(
             && member.status.as_ref().is_some_and(|status| status.db_size > above)
             && !is_cached(member.id)
     };
-    let Some((id, url)) = reading
-        .members
-        .iter()
-        .find(is_due)
-        .and_then(|member| Some((member.id, member.client_url()?)))
-    else {
-        return Ok(());
-    };
+    let due = reading.members.iter().find(is_due);
+    let Some((id, url)) = due.and_then(|it| Some((it.id, it.client_url()?))) else { return Ok(()) };
     let read = connections.client(url).await?.snapshot(&mut tokio::io::sink()).await;
     read.map_err(|error| HashError::Cache(id, error))?;
     state.cached_at.insert(id, clock::now());
@@ -198,11 +192,8 @@ async fn hash_all(
     connections: &mut Connections,
     members: &[&Listed],
 ) -> Result<(i64, Vec<(MemberId, Hash)>), HashError> {
-    let revision = members
-        .iter()
-        .filter_map(|member| Some(member.status.as_ref()?.revision))
-        .min()
-        .ok_or(HashError::NoMember)?;
+    let revisions = members.iter().filter_map(|member| Some(member.status.as_ref()?.revision));
+    let revision = revisions.min().ok_or(HashError::NoMember)?;
     let mut hashes = Vec::new();
     for member in members {
         hashes.push((member.id, hash(reading, connections, member, revision).await?));
@@ -226,11 +217,8 @@ async fn hash(
             .ok_or(HashError::NoAddress(id))?;
         connections.dial.peer_hash(url, &credentials.tls, reading.cluster_id, revision).await
     } else {
-        connections
-            .client(member.client_url().ok_or(HashError::NoAddress(id))?)
-            .await?
-            .hash_kv(revision)
-            .await
+        let url = member.client_url().ok_or(HashError::NoAddress(id))?;
+        connections.client(url).await?.hash_kv(revision).await
     };
     let answer = answer.map_err(|error| HashError::Hash(id, error))?;
     // etcd reports the revision only since 3.6.

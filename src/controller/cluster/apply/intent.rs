@@ -16,7 +16,7 @@ use crate::cluster::observe::admission;
 use crate::cluster::status::events;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{Request, backups, clusters};
 use crate::state::{ClusterState, Connections, PreChangeBackup, Steps};
 
@@ -35,7 +35,7 @@ pub(crate) async fn take(
     observed: &Observed,
     step: &Step,
     object: EtcdCluster,
-) -> Result<End, ControllerError> {
+) -> Result<End> {
     if !step.is_disruptive() {
         tracing::info!(?step, "step");
         step::run(context, view, state, step).await?;
@@ -80,7 +80,7 @@ async fn announce(
     connections: &mut Connections,
     step: &Step,
     object: EtcdCluster,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let intent = Intent {
         step: step.intent_text(),
         holder: context.args.holder.clone(),
@@ -103,20 +103,15 @@ async fn is_backing_up(
     steps: &mut Steps,
     lost_at: Option<Timestamp>,
     step: &Step,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let kind = Request::BeforeChanges;
     match admission::pre_change(view, steps, lost_at).decide(step) {
         Action::Proceed => Ok(false),
         Action::Wait => Ok(true),
         Action::Request(node) => {
-            let id = backups::request(
-                context,
-                view.require(&node)?,
-                kind,
-                BACKUP_TIMEOUT_SECONDS,
-                view.now,
-            )
-            .await?;
+            let member = view.require(&node)?;
+            let id =
+                backups::request(context, member, kind, BACKUP_TIMEOUT_SECONDS, view.now).await?;
             steps.backup = Some(PreChangeBackup { id, at: view.now, is_abandoned: false });
             Ok(true)
         }

@@ -13,7 +13,7 @@ use super::member_sync::seat_listed;
 use crate::cluster::observe::kubeadm;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, backups, members};
 use crate::state::Connections;
 
@@ -27,7 +27,7 @@ pub(crate) async fn configure(
     context: &Context,
     view: &View,
     connections: &Connections,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Some(goal) = kubeadm::goal(view) else { return Ok(false) };
     let is_withdrawing = goal == Goal::Release || kubeadm::was_checked(view);
     let holder = &context.args.holder;
@@ -113,10 +113,7 @@ pub(super) fn keeps_data(spec: &EtcdMemberSpec) -> bool {
 }
 
 /// Records that the operator itself removes this node's member, so that it may add another.
-pub(super) async fn mark_replaced(
-    context: &Context,
-    member: &EtcdMember,
-) -> Result<EtcdMember, ControllerError> {
+pub(super) async fn mark_replaced(context: &Context, member: &EtcdMember) -> Result<EtcdMember> {
     let id = member.order().and_then(|order| order.member_id.clone());
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.kubeadm.iter_mut().for_each(|kubeadm| kubeadm.replaces.clone_from(&id));

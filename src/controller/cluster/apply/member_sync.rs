@@ -13,7 +13,7 @@ use super::{kubeadm, seats};
 use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::members;
 use crate::state::Membership;
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(
     view: &View,
     state: &Membership,
     rule: fn(&Cluster<'_>) -> Vec<Action>,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let actions = rule(&observe::member_sync::cluster(view, state, &context.args.holder));
     let mut is_changed = false;
     for action in actions {
@@ -58,7 +58,7 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
         .is_ok()
 }
 
-async fn create_boot(context: &Context, view: &View) -> Result<bool, ControllerError> {
+async fn create_boot(context: &Context, view: &View) -> Result<bool> {
     let (Some(endpoint), Some(node)) = (view.boot_endpoint(), &view.boot_node) else {
         return Ok(false);
     };
@@ -67,12 +67,7 @@ async fn create_boot(context: &Context, view: &View) -> Result<bool, ControllerE
     members::create(context, &boot_name(&view.name()), None, spec).await.map(|()| true)
 }
 
-async fn apply(
-    context: &Context,
-    view: &View,
-    member: &EtcdMember,
-    edit: &Edit,
-) -> Result<bool, ControllerError> {
+async fn apply(context: &Context, view: &View, member: &EtcdMember, edit: &Edit) -> Result<bool> {
     if let Edit::Reseat(..) | Edit::CancelDrain | Edit::SetPeers(_) = edit {
         tracing::info!(member = member.name_any(), ?edit, "correcting the EtcdMember");
     }

@@ -12,7 +12,7 @@ use super::{kubeadm, seats};
 use crate::cluster::observe::{self, learners};
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::objects::{Request, members};
 use crate::state::{Connections, FailedDrains, Listed, Membership, READ_TIMEOUT};
 
@@ -104,7 +104,7 @@ async fn still_serves_nothing(
     view: &View,
     connections: &mut Connections,
     before: &Listed,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let list = any_voter(view, connections).await?.member_list(READ_TIMEOUT).await?;
     let is_same =
         |member: &&Member| member.id == before.id && member.is_learner == before.is_learner;

@@ -10,14 +10,14 @@ use super::End;
 use crate::cluster::view::View;
 use crate::cluster::{observe, status};
 use crate::context::Context;
-use crate::error::{ControllerError, ReadError};
+use crate::error::{ReadError, Result};
 use crate::state::{ClusterState, Lifecycle};
 
 pub(crate) async fn block_duplicate(
     context: &Context,
     view: &mut View,
     state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
+) -> Result<Option<End>> {
     let Some(why) =
         observe::ownership::duplicate(context, &view.cluster, &mut state.caches).await?
     else {

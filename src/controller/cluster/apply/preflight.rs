@@ -12,7 +12,7 @@ use crate::cluster::desired;
 use crate::cluster::observe::preflight::participants;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{Request, members};
 use crate::state::{PivotAttempt, PreflightRun};
 
@@ -30,7 +30,7 @@ pub(crate) async fn repeat(
     view: &View,
     attempt: &mut PivotAttempt,
     result: &Preflight,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let requested_at = attempt.preflight.as_ref().map(|run| run.requested_at);
     match requested_at.and_then(|at| preflight::repeats(result, at, view.now)) {
         Some(failure) => request(context, view, attempt, Some(failure.to_owned())).await,
@@ -43,7 +43,7 @@ async fn request(
     view: &View,
     attempt: &mut PivotAttempt,
     previous_failure: Option<String>,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let ours = attempt.preflight.as_ref().map(|run| run.id.as_str());
     let theirs = participants(view)
         .filter_map(|member| Some(member.spec.preflight.as_ref()?.id.as_str()))

@@ -14,7 +14,7 @@ use crate::cluster::observe::{self, recovery::Replacement};
 use crate::cluster::status::events;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{clusters, members};
 use crate::restore;
 use crate::state::ClusterState;
@@ -24,7 +24,7 @@ pub(crate) async fn follow_replacement(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Some(replacement) = observe::recovery::replacement(view, &mut state.connections).await
     else {
         state.lifecycle.successor_since = None;
@@ -57,7 +57,7 @@ async fn switch_to_recovered(
     view: &View,
     endpoint: String,
     record: &Record,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let is_datastore = view.boot_endpoint().is_some();
     // The API may still run on old members that this controller cannot reach.
     if is_datastore
@@ -101,7 +101,7 @@ async fn restart_pivot(
     view: &View,
     boot: &dyn Endpoint,
     cluster_id: ClusterId,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Some(object) = write_through(context, view, boot).await? else {
         tracing::warn!(
             boot = boot.url(),
@@ -147,7 +147,7 @@ async fn write_through(
     context: &Context,
     view: &View,
     boot: &dyn Endpoint,
-) -> Result<Option<EtcdCluster>, ControllerError> {
+) -> Result<Option<EtcdCluster>> {
     let token = unique_id("boot");
     let expired = Intent {
         step: token.clone(),

@@ -11,12 +11,12 @@ use etcd_operator_types::{PivotPhase, url};
 use crate::cluster::observe::relays;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, members};
 use crate::state::Listed;
 
 /// Returns whether anything has changed.
-pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool, ControllerError> {
+pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool> {
     let common = match context.args.relay_port.map(|port| common_spec(view, port)) {
         Some(None) => return Ok(false),
         // Without a spec, the agent leaves the node's relay alone.

@@ -1,6 +1,6 @@
 //! Rolls out settings, pods, versions and keepers.
 
-use etcd_operator_api::member::{EtcdMemberSpec, RestartSpec, RollOut, Seat};
+use etcd_operator_api::member::{EtcdMemberSpec, OrderSpec, RestartSpec, RollOut, Seat};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_plan::rollout::pod::PodRollOut;
 use etcd_operator_plan::rollout::preparation::{self, Requests, SnapshotSource};
@@ -12,7 +12,7 @@ use crate::cluster::desired;
 use crate::cluster::observe::rollout::{self, PodRequest, SeatPod};
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, members};
 use crate::state::{Connections, Lifecycle, Listed};
 
@@ -29,24 +29,19 @@ fn edit_pod<T>(seat: &mut Seat, edit: impl FnOnce(&mut SeatPod) -> T) -> T {
 }
 
 /// Returns whether anything has changed.
-pub(crate) async fn reset_settings(
-    context: &Context,
-    view: &View,
-) -> Result<bool, ControllerError> {
+pub(crate) async fn reset_settings(context: &Context, view: &View) -> Result<bool> {
     let (wanted, mut is_changed) = (desired::settings(view), false);
     for member in view.seats() {
         if rollout::settings(member, &KeeperBinary::Unknown).needs_reset(&wanted) {
-            is_changed |= members::update_order(context, member, |order| {
-                order.settings = Some(wanted.clone())
-            })
-            .await?;
+            let reset = |order: &mut OrderSpec| order.settings = Some(wanted.clone());
+            is_changed |= members::update_order(context, member, reset).await?;
         }
     }
     Ok(is_changed)
 }
 
 /// Returns whether anything has changed.
-pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool, ControllerError> {
+pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool> {
     let wanted = desired::pod(view);
     let is_over = rollout::rolled_back(view).is_some() || rollout::is_rolled_out(view);
     let mut is_changed = false;
@@ -78,10 +73,7 @@ pub(super) async fn prepare(context: &Context, view: &View, state: &Lifecycle) -
         .map(|member| SnapshotSource {
             node: member.node(),
             is_agent_fresh: member.is_fresh(),
-            is_leader: member
-                .member_id()
-                .and_then(|id| view.by_id(id))
-                .is_some_and(Listed::is_leader),
+            is_leader: view.by_member_id(member).is_some_and(Listed::is_leader),
         })
         .collect();
     for member in view.seats() {

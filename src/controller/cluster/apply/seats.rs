@@ -10,7 +10,7 @@ use super::kubeadm;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, members};
 use crate::state::Membership;
 
@@ -21,17 +21,13 @@ pub(super) async fn assign(context: &Context, view: &View, nodes: &[NodeName]) -
         let (Some(member), Some(ip)) = (view.member_of(name), view.member_ip(name)) else {
             continue;
         };
+        let generations = view.listed().iter().filter_map(|it| generation_in(&it.name, name));
         let history = History {
             may_have_predecessor: view.mode.is_deletable,
             lineage: view.status.lineage,
             generation: member.spec.generation,
             sequence: member.order().map_or(0, |order| order.sequence),
-            listed_generation: view
-                .listed()
-                .iter()
-                .filter_map(|listed| generation_in(&listed.name, name))
-                .max()
-                .unwrap_or(0),
+            listed_generation: generations.max().unwrap_or(0),
             known: member.known_order(),
         };
         let (generation, version) = (history.next_generation(), history.next_order());
@@ -76,7 +72,7 @@ pub(super) async fn start(
 pub(super) fn assign_id(view: &View, order: &mut OrderSpec, id: MemberId) {
     let others = view.listed().iter().filter(|listed| listed.id != id);
     order.run = RunSpec::Run;
-    order.cluster_id = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
+    order.cluster_id = view.cluster_id();
     order.member_id = Some(id.to_string());
     order.peers = others.flat_map(|listed| listed.client_urls.clone()).collect();
     // A cluster is never bootstrapped twice.
@@ -108,11 +104,7 @@ pub(super) async fn unseat(
 
 /// The seat stays in the spec with an order to stop, so that the keeper does not wait for ever. The
 /// member's data is archived, so that it can neither run nor be in the way again.
-pub(super) async fn release(
-    context: &Context,
-    member: &EtcdMember,
-    lineage: i64,
-) -> Result<bool, ControllerError> {
+pub(super) async fn release(context: &Context, member: &EtcdMember, lineage: i64) -> Result<bool> {
     let archive = unique_id("archive");
     // A node on which `recover retire` was run ignores orders of a lower lineage.
     let lineage = lineage.max(member.known_order().lineage);
@@ -133,7 +125,7 @@ pub(super) async fn record_eviction(
     context: &Context,
     view: &View,
     member: &EtcdMember,
-) -> Result<EtcdMember, ControllerError> {
+) -> Result<EtcdMember> {
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.evicted = Some(view.now.to_string());
         spec.evictions = spec.evictions.saturating_add(1);

@@ -20,17 +20,13 @@ use crate::cluster::resources::tls_secret;
 use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
-use crate::error::{ControllerError, api_error, is_conflict, is_forbidden};
+use crate::error::{ControllerError, Result, api_error, is_conflict, is_forbidden};
 use crate::mode;
 use crate::objects::{self, MemberExt as _, Request, clusters, members};
 use crate::state::Lifecycle;
 
 /// Returns whether anything was written.
-pub(crate) async fn prepare(
-    context: &Context,
-    view: &View,
-    state: &mut Lifecycle,
-) -> Result<bool, ControllerError> {
+pub(crate) async fn prepare(context: &Context, view: &View, state: &mut Lifecycle) -> Result<bool> {
     state.forbidden = None;
     let facts = observe::standalone::bootstrap(context, view, state);
     let (actions, has_started) = (facts.actions(), facts.has_started());
@@ -55,12 +51,7 @@ pub(crate) async fn prepare(
 }
 
 /// `since` is the time from which requests count as this controller's own.
-async fn apply(
-    context: &Context,
-    view: &View,
-    action: &Action,
-    since: Timestamp,
-) -> Result<bool, ControllerError> {
+async fn apply(context: &Context, view: &View, action: &Action, since: Timestamp) -> Result<bool> {
     match action {
         Action::Claim { finalizer, ca } => {
             if *finalizer {
@@ -94,7 +85,7 @@ async fn apply(
 }
 
 /// The Secret outlives the cluster, as its archived data does.
-async fn generate_ca(context: &Context, view: &View) -> Result<bool, ControllerError> {
+async fn generate_ca(context: &Context, view: &View) -> Result<bool> {
     let (name, secrets) = (desired::ca_name(&view.name()), context.api::<Secret>());
     if secrets.get_opt(&name).await.map_err(api_error("reading the CA's Secret"))?.is_some() {
         return Ok(false);
@@ -105,25 +96,15 @@ async fn generate_ca(context: &Context, view: &View) -> Result<bool, ControllerE
         labels: Some([(CLUSTER_LABEL.to_owned(), view.name())].into()),
         ..ObjectMeta::default()
     };
-    match secrets
-        .create(
-            &PostParams::default(),
-            &tls_secret(metadata, [("tls.crt", cert), ("tls.key", key)]),
-        )
-        .await
-    {
+    let secret = tls_secret(metadata, [("tls.crt", cert), ("tls.key", key)]);
+    match secrets.create(&PostParams::default(), &secret).await {
         // Another replica was faster.
         Err(error) if is_conflict(&error) => Ok(true),
         created => created.map(|_| true).map_err(api_error("creating the CA's Secret")),
     }
 }
 
-async fn move_seat(
-    context: &Context,
-    view: &View,
-    node: &NodeName,
-    ip: IpAddr,
-) -> Result<bool, ControllerError> {
+async fn move_seat(context: &Context, view: &View, node: &NodeName, ip: IpAddr) -> Result<bool> {
     let ports = view.ports();
     let edit = |order: &mut OrderSpec| {
         (order.peer_url, order.client_url) =
@@ -150,7 +131,7 @@ async fn record_with_ports(
     context: &Context,
     view: &View,
     mut status: EtcdClusterStatus,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let _one_at_a_time = context.ports.lock().await;
     let all = objects::list_readable(&context.clusters(), "listing EtcdClusters").await?;
     let first_port = |other: &EtcdCluster| {
@@ -163,11 +144,7 @@ async fn record_with_ports(
     record(context, view, status).await
 }
 
-async fn record(
-    context: &Context,
-    view: &View,
-    status: EtcdClusterStatus,
-) -> Result<bool, ControllerError> {
+async fn record(context: &Context, view: &View, status: EtcdClusterStatus) -> Result<bool> {
     if status == view.status {
         return Ok(false);
     }

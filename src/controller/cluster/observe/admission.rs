@@ -17,7 +17,6 @@ pub(crate) fn admission<'a>(
     holder: &str,
 ) -> Admission<'a> {
     let responding = view.listed().iter().filter(|member| member.responds());
-    let cluster_id = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
     let intent = view.foreign_intent(holder);
     Admission {
         now: view.now,
@@ -27,7 +26,8 @@ pub(crate) fn admission<'a>(
             .collect(),
         rejected: steps.rejected.as_ref(),
         has_foreign_intent: intent.is_some_and(|intent| {
-            Some(&intent.cluster_id) == cluster_id.as_ref() && intent.lineage == view.status.lineage
+            Some(&intent.cluster_id) == view.cluster_id().as_ref()
+                && intent.lineage == view.status.lineage
         }),
     }
 }

@@ -11,7 +11,7 @@ use kube::Client;
 
 use super::relays;
 use crate::cluster::view::View;
-use crate::error::{ControllerError, api_error, is_forbidden};
+use crate::error::{Result, api_error, is_forbidden};
 use crate::objects::MemberExt as _;
 
 /// In this minor version the tracing interceptor replaces the one with which the etcd client
@@ -62,7 +62,7 @@ fn api_server(view: &View, member: &EtcdMember, etcd_servers: &[String]) -> ApiS
 pub(super) async fn etcd_client(
     client: &Client,
     off_at: &mut Option<Timestamp>,
-) -> Result<Option<ApiServerClient>, ControllerError> {
+) -> Result<Option<ApiServerClient>> {
     let version = match client.apiserver_version().await {
         Err(kube::Error::Api(status)) if matches!(status.code, 403 | 404) => return Ok(None),
         other => other.map_err(api_error("reading the API server's version"))?,

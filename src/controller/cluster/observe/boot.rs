@@ -25,10 +25,8 @@ pub(super) fn boot(view: &View, state: &Pivot) -> Boot {
     let id = view.boot_id();
     let is_silent = id.is_some_and(|id| view.status_of(id).is_none());
     let member = view.boot_member();
-    let (spec, status) = (
-        member.and_then(|member| member.spec.boot.as_ref()),
-        member.and_then(|member| member.boot_status()),
-    );
+    let spec = member.and_then(|member| member.spec.boot.as_ref());
+    let status = member.and_then(|member| member.boot_status());
     // A signal cannot be withdrawn, so the command's report counts even if an agent has taken over.
     let drain = match (command_drain(view), agent_drain(spec, status)) {
         (BootDrain::Signalled { attempt }, _) if is_overdue => BootDrain::StartedAgain { attempt },
@@ -37,26 +35,18 @@ pub(super) fn boot(view: &View, state: &Pivot) -> Boot {
         }
         (BootDrain::None, drain) | (drain, _) => drain,
     };
+    let is_found = status.is_some_and(|status| status.process_found && status.manifest.is_some());
     let host = match member {
         _ if is_stopped_by_command(view) => BootHost::Command,
         None => BootHost::Elsewhere,
-        Some(_)
-            if status.is_some_and(|status| status.process_found && status.manifest.is_some()) =>
-        {
-            BootHost::StaticPod
-        }
+        Some(_) if is_found => BootHost::StaticPod,
         Some(_) => BootHost::NotFound,
     };
+    let taken = status.and_then(|status| Some(&status.snapshot.as_ref()?.id));
     let snapshot = match spec.and_then(|spec| spec.snapshot.as_ref()) {
         _ if member.is_none() => Snapshot::Impossible,
         None => Snapshot::None,
-        Some(id)
-            if status
-                .and_then(|status| status.snapshot.as_ref())
-                .is_some_and(|taken| taken.id == *id) =>
-        {
-            Snapshot::Taken
-        }
+        Some(id) if taken == Some(id) => Snapshot::Taken,
         Some(_) => Snapshot::Pending,
     };
     // A command's `kill` keeps boot etcd from starting again.
@@ -79,9 +69,7 @@ fn was_removed_earlier(view: &View) -> bool {
     {
         return true;
     }
-    let is_voter = |member: &EtcdMember| {
-        member.member_id().and_then(|id| view.by_id(id)).is_some_and(|listed| !listed.is_learner)
-    };
+    let is_voter = |member: &EtcdMember| view.by_member_id(member).is_some_and(|it| !it.is_learner);
     let left_no_trace = is_stopped_by_command(view) || spec.is_none_or(|spec| !spec.is_begun());
     view.boot_id().is_none() && left_no_trace && view.seats().into_iter().any(is_voter)
 }

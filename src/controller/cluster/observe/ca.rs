@@ -13,7 +13,7 @@ use kube::ResourceExt as _;
 use super::{client_certificate, ownership};
 use crate::cluster::desired::ca_name;
 use crate::context::Context;
-use crate::error::{CaError, ControllerError, api_error};
+use crate::error::{CaError, Result, api_error};
 use crate::mode;
 use crate::objects::{self, MemberExt as _};
 use crate::state::{Connections, Credentials};
@@ -34,7 +34,7 @@ impl Subject<'_> {
         &self,
         context: &Context,
         connections: &mut Connections,
-    ) -> Result<CaState, ControllerError> {
+    ) -> Result<CaState> {
         let name = self.secret_name();
         let loaded = match (&self.mode.refusal, self.mode.ca) {
             (Some(why), _) => Err(CaError::UnclearKind(why.clone())),
@@ -129,12 +129,7 @@ impl Subject<'_> {
         let has_run = is_recorded || orders().any(|order| order.cluster_id.is_some());
         let trusts_other = |member: &&EtcdMember| {
             let is_started = member.seated_order().is_some_and(|order| order.member_id.is_some());
-            is_started
-                && member
-                    .spec
-                    .certificates
-                    .as_ref()
-                    .is_some_and(|issued| !pki::is_same(&issued.ca, ca.pem()))
+            is_started && issuer(member).is_some_and(|issuer| !pki::is_same(issuer, ca.pem()))
         };
         match self.members.iter().find(trusts_other).filter(|_| has_run) {
             None => Ok(ca),
@@ -148,11 +143,7 @@ impl Subject<'_> {
     /// share one.
     fn check_unshared(&self, ca: Arc<Ca>, all: &[EtcdMember]) -> Result<Arc<Ca>, CaError> {
         let shares_it = |member: &&EtcdMember| {
-            let has_it = member
-                .spec
-                .certificates
-                .as_ref()
-                .is_some_and(|issued| pki::same_key(&issued.ca, ca.pem()));
+            let has_it = issuer(member).is_some_and(|issuer| pki::same_key(issuer, ca.pem()));
             has_it && member.spec.cluster_name != self.cluster.name_any()
         };
         match all.iter().find(shares_it) {
@@ -163,6 +154,11 @@ impl Subject<'_> {
             }),
         }
     }
+}
+
+/// The certificate of the CA that has signed a member's certificates.
+fn issuer(member: &EtcdMember) -> Option<&str> {
+    Some(&member.spec.certificates.as_ref()?.ca)
 }
 
 #[cfg(test)]

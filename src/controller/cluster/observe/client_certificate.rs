@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 
 use crate::context::Context;
-use crate::error::{CaError, ControllerError, api_error};
+use crate::error::{CaError, Result, api_error};
 use crate::objects::MemberExt as _;
 use crate::state::{ClientKey, Connections, Credentials};
 
@@ -19,7 +19,7 @@ pub(super) async fn read(
     members: &[EtcdMember],
     connections: &mut Connections,
     now: Timestamp,
-) -> Result<CaError, ControllerError> {
+) -> Result<CaError> {
     let secret = context.api::<Secret>().get_opt(DEFAULT_CA_SECRET).await;
     let secret = secret.map_err(api_error("reading the client certificate's Secret"))?;
     let Some(credentials) = secret.as_ref().and_then(from_secret) else {

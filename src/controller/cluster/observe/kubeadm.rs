@@ -146,9 +146,7 @@ fn state(member: &EtcdMember, status: &KubeadmStatus) -> AdoptionState {
     let (order, keeper) = (member.seated_order(), member.keeper());
     // A node without the operator's files has forgotten which requests it has carried out.
     let is_open = |request: Option<&RestartSpec>| {
-        status.installed
-            && request
-                .is_some_and(|it| keeper.is_none_or(|keeper| !keeper.consumed.contains(&it.id)))
+        status.installed && request.is_some_and(|request| !member.has_finished(&request.id))
     };
     let reason = keeper.and_then(|keeper| keeper.reason());
     if is_open(order.and_then(|it| it.release.as_ref())) || reason == Some(KeeperReason::Releasing)

@@ -14,7 +14,7 @@ use kube::ResourceExt as _;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::objects::backups;
-use crate::state::{Compaction, Maintenance};
+use crate::state::{Compaction, Listed, Maintenance};
 
 /// How long a compaction counts if there are new revisions. Deletes pass during a NOSPACE alarm.
 const COMPACTED_FOR: Duration = Duration::from_secs(60);
@@ -75,34 +75,23 @@ pub(crate) fn space(view: &View, state: &Maintenance) -> Space {
         let is_complete = newest.is_some_and(|newest| newest <= last.revision);
         view.now.since(last.at) < if is_complete { FULLY_COMPACTED_FOR } else { COMPACTED_FOR }
     };
+    let defragment = view.cluster.spec.etcd.as_ref().and_then(|etcd| etcd.defragment);
+    let requested = view.cluster.annotations().get(names::DEFRAGMENT);
+    let defragmented =
+        |member: &Listed| Some((member.id, defragmented_at(view, state, member.id)?));
     Space {
-        defragment: match view
-            .cluster
-            .spec
-            .etcd
-            .as_ref()
-            .and_then(|etcd| etcd.defragment)
-            .unwrap_or_default()
-        {
+        defragment: match defragment.unwrap_or_default() {
             Defragment::Auto => plan::Defragment::Auto,
             Defragment::Always => plan::Defragment::Always,
             Defragment::Never => plan::Defragment::Never,
         },
-        requested_at: view
-            .cluster
-            .annotations()
-            .get(names::DEFRAGMENT)
-            .and_then(|time| Timestamp::parse(time)),
+        requested_at: requested.and_then(|time| Timestamp::parse(time)),
         // A request on a node without a member is not carried out.
         is_read: view.members.iter().any(|member| {
             member.spec.role == Role::Member && backups::open(member).next().is_some()
         }),
         databases: view.statuses().map(database).collect(),
-        defragmented: view
-            .listed()
-            .iter()
-            .filter_map(|member| Some((member.id, defragmented_at(view, state, member.id)?)))
-            .collect(),
+        defragmented: view.listed().iter().filter_map(defragmented).collect(),
         full: full(view),
         disarmed: state.repairs.disarmed.iter().map(|(id, at)| (*id, *at)).collect(),
         is_compacted: state.compaction.as_ref().is_some_and(is_recent),
@@ -114,13 +103,6 @@ fn defragmented_at(view: &View, state: &Maintenance, id: MemberId) -> Option<Tim
     let recorded = view.status.member_states.iter().find(|member| member.id == id.to_string());
     let recorded =
         recorded.and_then(|member| Timestamp::parse(member.last_defragmentation_time.as_deref()?));
-    state
-        .repairs
-        .defragmented
-        .get(&id)
-        .copied()
-        .into_iter()
-        .chain(recorded)
-        .filter(|at| *at <= view.now)
-        .max()
+    let remembered = state.repairs.defragmented.get(&id).copied();
+    remembered.into_iter().chain(recorded).filter(|at| *at <= view.now).max()
 }

@@ -73,28 +73,22 @@ fn order<'a>(
     member: &EtcdMember,
     spec: &'a OrderSpec,
 ) -> Order<'a> {
-    let responding = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
-    let is_finished =
-        |drain: &String| member.keeper().is_some_and(|keeper| keeper.consumed.contains(drain));
     let is_waiting = spec.run == RunSpec::Wait;
+    let may_try_pod = is_waiting && view.mode.owns_pod && validate::pod_error(view).is_none();
+    let pod = member.spec.seat.as_ref().map(|seat| &seat.pod);
+    let waiting = || WaitingSeat {
+        unprepared_for: state.unprepared_for(&member.node(), view.now),
+        has_pod_of_spec: pod == Some(&desired::new_pod(view, Candidate::OfSpec)),
+    };
     Order {
         sequence: spec.sequence,
         ip: url::address(&spec.peer_url).map(|address| address.ip()),
         is_waiting,
         is_running: spec.run == RunSpec::Run,
-        is_of_other_cluster: spec.cluster_id.is_some() && spec.cluster_id != responding,
+        is_of_other_cluster: spec.cluster_id.is_some() && spec.cluster_id != view.cluster_id(),
         member: view.listed_member(member).map(|listed| listed.id),
         peers: &spec.peers,
-        has_open_drain: spec.drain.as_ref().is_some_and(|drain| !is_finished(drain)),
-        pod: (is_waiting && view.mode.owns_pod && validate::pod_error(view).is_none()).then(|| {
-            WaitingSeat {
-                unprepared_for: state.unprepared_for(&member.node(), view.now),
-                has_pod_of_spec: member
-                    .spec
-                    .seat
-                    .as_ref()
-                    .is_some_and(|seat| seat.pod == desired::new_pod(view, Candidate::OfSpec)),
-            }
-        }),
+        has_open_drain: spec.drain.as_ref().is_some_and(|drain| !member.has_finished(drain)),
+        pod: may_try_pod.then(waiting),
     }
 }

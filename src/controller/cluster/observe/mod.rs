@@ -38,10 +38,10 @@ pub(super) use outline::Outline;
 use super::desired;
 use super::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, ReadError, api_error};
+use crate::error::{ReadError, Result};
 use crate::mode;
 use crate::nodes::{boot_ip, ips};
-use crate::objects::members;
+use crate::objects::{clusters, members};
 use crate::state::{Caches, ClusterState, Connections, Health, Reading};
 
 /// Reads a cluster. Returns `None` if its EtcdCluster is gone.
@@ -51,10 +51,8 @@ pub(super) async fn view(
     connections: &mut Connections,
     caches: &mut Caches,
     health: &Health,
-) -> Result<Option<View>, ControllerError> {
-    let cluster =
-        context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))?;
-    let Some(cluster) = cluster else { return Ok(None) };
+) -> Result<Option<View>> {
+    let Some(cluster) = clusters::find(context, name).await? else { return Ok(None) };
     let mut view = objects(context, cluster, connections, caches).await?;
     view.etcd = etcd::read(&view, connections, health).await.map_err(Arc::new);
     if let Err(error) = recovery::recall(&mut view, connections).await {
@@ -69,7 +67,7 @@ async fn objects(
     cluster: EtcdCluster,
     connections: &mut Connections,
     caches: &mut Caches,
-) -> Result<View, ControllerError> {
+) -> Result<View> {
     let status = cluster.status.clone().unwrap_or_default();
     let pivot = mode::pivot(&cluster);
     let needs_preflight = pivot.is_some() && !status.has_passed_preflight();
@@ -189,7 +187,7 @@ fn spec(view: &View) -> Spec {
         skip_boot_removal: pivot.skip_boot_member_removal,
         abort: pivot.abort,
         preflight_only: pivot.preflight_only,
-        overruled: annotations.get(names::OVERRULE).and_then(|reason| reason.parse().ok()),
+        overruled: view.overruled(),
         leader: annotations.get(names::LEADER).map(NodeName::from),
     }
 }

@@ -16,7 +16,7 @@ use kube::{Api, ResourceExt as _};
 use super::outline::Outline;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::mode;
 use crate::objects::{MemberExt as _, clusters};
 use crate::state::Caches;
@@ -100,7 +100,7 @@ pub(crate) async fn duplicate(
     context: &Context,
     cluster: &EtcdCluster,
     caches: &mut Caches,
-) -> Result<Option<String>, ControllerError> {
+) -> Result<Option<String>> {
     let now = clock::now();
     let is_due = caches.unique_at.is_none_or(|at| now.since(at) >= DUPLICATE_INTERVAL);
     let Some(own) = claim(cluster).filter(|_| is_due) else { return Ok(None) };

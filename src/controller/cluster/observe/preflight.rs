@@ -7,7 +7,7 @@ use etcd_operator_plan::lifecycle::preflight::{
     Agent, BootEtcd, BootProcess, BootStatus, Checks, ClusterFacts, EligibleNode,
 };
 use etcd_operator_plan::{HoldReason, Preflight};
-use etcd_operator_types::{EtcdVersion, Timestamp, names};
+use etcd_operator_types::{EtcdVersion, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::{Api, ResourceExt as _};
 
@@ -15,8 +15,8 @@ use super::{boot, member_sync, relays};
 use crate::cluster::validate;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error, is_forbidden};
-use crate::nodes::ips;
+use crate::error::{Result, api_error, is_forbidden};
+use crate::nodes::{self, ips};
 use crate::objects::MemberExt as _;
 use crate::state::PreflightRun;
 
@@ -71,13 +71,6 @@ pub(super) fn is_selected(cluster: &EtcdCluster, node: &Node) -> bool {
 }
 
 fn cluster(view: &View) -> ClusterFacts<'_> {
-    let selector: Vec<String> = view
-        .cluster
-        .spec
-        .node_selector()
-        .into_iter()
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
     let eligible = |node: &Node| EligibleNode {
         name: node.name_any(),
         is_ready: !view.is_away(&node.name_any()),
@@ -91,7 +84,7 @@ fn cluster(view: &View) -> ClusterFacts<'_> {
         namespace: view.cluster.metadata.namespace.as_deref().unwrap_or_default(),
         size: usize::try_from(view.cluster.spec.size).unwrap_or(0),
         ca_error: view.ca.as_ref().err().map(ToString::to_string),
-        selector: selector.join(","),
+        selector: nodes::selector(&view.cluster),
         nodes: view.nodes.iter().map(eligible).collect(),
         without_address: without_address.map(|node| node.name_any()).collect(),
         pod_security: view.pod_security.as_deref(),
@@ -100,10 +93,8 @@ fn cluster(view: &View) -> ClusterFacts<'_> {
 }
 
 fn boot_etcd(view: &View) -> BootEtcd<'_> {
-    let overruled =
-        view.cluster.annotations().get(names::OVERRULE).and_then(|reason| reason.parse().ok());
-    let is_harmless =
-        overruled == Some(HoldReason::ClientVersionMix) || relays::serving_all(view).is_some();
+    let is_harmless = view.overruled() == Some(HoldReason::ClientVersionMix)
+        || relays::serving_all(view).is_some();
     BootEtcd {
         members: view.listed().iter().map(member_sync::listed).collect(),
         status: view.listed().first().and_then(|member| member.status.as_ref()).map(|status| {
@@ -132,11 +123,9 @@ fn boot_process(view: &View) -> Option<BootProcess<'_>> {
 }
 
 /// The Pod Security level that the operator's namespace enforces.
-pub(super) async fn pod_security(context: &Context) -> Result<Option<String>, ControllerError> {
-    let namespace = match Api::<Namespace>::all(context.client.clone())
-        .get_opt(&context.args.namespace)
-        .await
-    {
+pub(super) async fn pod_security(context: &Context) -> Result<Option<String>> {
+    let namespaces = Api::<Namespace>::all(context.client.clone());
+    let namespace = match namespaces.get_opt(&context.args.namespace).await {
         // The other checks can still be made.
         Err(error) if is_forbidden(&error) => {
             tracing::debug!(%error, "skipping the check of the namespace's Pod Security level");

@@ -13,7 +13,7 @@ use kube::api::ListParams;
 
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, ReadError, api_error};
+use crate::error::{ReadError, Result, api_error};
 use crate::objects::MemberExt as _;
 use crate::restore;
 use crate::state::{Connections, READ_TIMEOUT};
@@ -121,7 +121,7 @@ async fn reinstalled(
 }
 
 /// The revision of the etcd on which the API runs.
-pub(crate) async fn api_revision(context: &Context) -> Result<Option<i64>, ControllerError> {
+pub(crate) async fn api_revision(context: &Context) -> Result<Option<i64>> {
     let params = ListParams::default().limit(1);
     let list = list::guarded(&context.members())
         .list(&params)

@@ -13,7 +13,7 @@ use etcd_operator_types::{EtcdVersion, KeeperPhase, MinorVersion, Timestamp};
 use crate::cluster::view::View;
 use crate::cluster::{desired, validate};
 use crate::objects::{MemberExt as _, Request};
-use crate::state::Lifecycle;
+use crate::state::{Lifecycle, Listed};
 
 /// What identifies a request to replace a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,8 +42,7 @@ pub(crate) fn settings(member: &EtcdMember, binary: &KeeperBinary) -> MemberSett
 }
 
 fn open_restart(member: &EtcdMember) -> Option<&RestartSpec> {
-    let is_done = |id: &String| member.keeper().is_some_and(|keeper| keeper.consumed.contains(id));
-    member.order()?.restart.as_ref().filter(|restart| !is_done(&restart.id))
+    member.order()?.restart.as_ref().filter(|restart| !member.has_finished(&restart.id))
 }
 
 pub(crate) fn pod_order(seat: &Seat) -> SeatPod {
@@ -90,29 +89,23 @@ pub(crate) fn is_rolled_out(view: &View) -> bool {
 /// When the restart or the replacement that has not been carried out yet was requested.
 pub(super) fn restart_ordered_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
     let of_pod = || {
-        Request::Pod.issued_at(
-            &pod_order(member.spec.seat.as_ref()?).pending(&pod_report(view, member)?)?.id,
-        )
+        let order = pod_order(member.spec.seat.as_ref()?);
+        Request::Pod.issued_at(&order.pending(&pod_report(view, member)?)?.id)
     };
     open_restart(member).and_then(|restart| Request::Restart.issued_at(&restart.id)).or_else(of_pod)
 }
 
 /// When the pod whose manifest is in place was requested.
 pub(super) fn replaced_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
-    Request::Pod
-        .issued_at(&pod_order(member.spec.seat.as_ref()?).applied(&pod_report(view, member)?)?.id)
+    let order = pod_order(member.spec.seat.as_ref()?);
+    Request::Pod.issued_at(&order.applied(&pod_report(view, member)?)?.id)
 }
 
 pub(super) fn may_roll_back(view: &View, member: &EtcdMember) -> bool {
-    let minors = || {
-        let seat = member.spec.seat.as_ref()?;
-        let previous = seat.roll_out.as_ref()?.before.as_ref()?;
-        Some((
-            EtcdVersion::of_image(&previous.image)?.minor(),
-            EtcdVersion::of_image(&seat.pod.image)?.minor(),
-        ))
-    };
-    minors().is_some_and(|(previous, current)| {
+    let minor = |pod: &Pod| Some(EtcdVersion::of_image(&pod.image)?.minor());
+    let minors =
+        |seat: &Seat| minor(seat.roll_out.as_ref()?.before.as_ref()?).zip(minor(&seat.pod));
+    member.spec.seat.as_ref().and_then(minors).is_some_and(|(previous, current)| {
         let mut others = versions(view);
         others.retain(|other| Some(other.id) != member.member_id());
         version::may_roll_back(previous, current, &others)
@@ -137,7 +130,7 @@ pub(crate) fn health(view: &View, member: &EtcdMember) -> MemberHealth {
 }
 
 fn responds(view: &View, member: &EtcdMember) -> bool {
-    member.member_id().is_some_and(|id| view.status_of(id).is_some())
+    view.by_member_id(member).is_some_and(Listed::responds)
 }
 
 pub(crate) fn versions(view: &View) -> Vec<MemberVersion> {

@@ -20,18 +20,14 @@ use super::tls_secret;
 use crate::cluster::desired::client_name;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{ControllerError, Result, api_error};
 use crate::objects::{apply_params, belongs_to};
 use crate::state::{Applied, Published};
 
 /// The Service's port, whichever the members have.
 const SERVICE_PORT: i32 = 2379;
 
-pub(super) async fn apply(
-    context: &Context,
-    view: &View,
-    published: &mut Published,
-) -> Result<(), ControllerError> {
+pub(super) async fn apply(context: &Context, view: &View, published: &mut Published) -> Result<()> {
     let (Ok(ca), true) = (&view.ca, view.mode.serves_applications) else { return Ok(()) };
     let (port, urls) = (view.ports().client, view.ready_voters());
     let wanted = (port, urls.clone());
@@ -59,8 +55,8 @@ async fn upsert<K>(
     context: &Context,
     view: &View,
     name: &str,
-    build: impl FnOnce(Option<K>) -> Result<Option<K>, ControllerError>,
-) -> Result<(), ControllerError>
+    build: impl FnOnce(Option<K>) -> Result<Option<K>>,
+) -> Result<()>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     K: Clone + Debug + DeserializeOwned + Serialize,
@@ -145,11 +141,7 @@ fn slice(view: &View, name: String, family: &str, ips: &[IpAddr]) -> EndpointSli
 }
 
 /// A new client certificate, if the existing one is due for renewal or is of another CA.
-fn secret(
-    view: &View,
-    ca: &Ca,
-    existing: Option<Secret>,
-) -> Result<Option<Secret>, ControllerError> {
+fn secret(view: &View, ca: &Ca, existing: Option<Secret>) -> Result<Option<Secret>> {
     let data = existing.and_then(|secret| secret.data).unwrap_or_default();
     let text = |key: &str| {
         data.get(key).map(|value| String::from_utf8_lossy(&value.0)).unwrap_or_default()

@@ -8,16 +8,12 @@ use kube::api::{ObjectMeta, Patch};
 
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::apply_params;
 use crate::state::{Applied, Published};
 
 /// Nothing is written before there is a seat, so that preflight checks alone leave nothing behind.
-pub(super) async fn apply(
-    context: &Context,
-    view: &View,
-    published: &mut Published,
-) -> Result<(), ControllerError> {
+pub(super) async fn apply(context: &Context, view: &View, published: &mut Published) -> Result<()> {
     let (urls, last) = (view.ready_voters(), published.endpoints.as_ref());
     if urls.is_empty()
         || view.seats().is_empty()

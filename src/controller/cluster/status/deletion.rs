@@ -7,18 +7,14 @@ use etcd_operator_types::{KeeperPhase, NodeName};
 use super::conditions::Conditions;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, clusters};
 
 const REASON: &str = "Retiring";
 pub(crate) const PAUSED: &str = "the EtcdCluster is being deleted, but spec.paused is true; set it \
                                  to false to stop its members";
 
-pub(crate) async fn write(
-    context: &Context,
-    view: &View,
-    message: &str,
-) -> Result<(), ControllerError> {
+pub(crate) async fn write(context: &Context, view: &View, message: &str) -> Result<()> {
     let mut status = view.status.clone();
     let generation = view.cluster.metadata.generation.unwrap_or(0);
     (status.reason, status.message, status.observed_generation) =

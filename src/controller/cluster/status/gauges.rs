@@ -1,7 +1,7 @@
 //! The gauges of a reconcile.
 
 use etcd_operator_api::EtcdClusterStatus;
-use etcd_operator_api::member::Role;
+use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_pki as pki;
 use etcd_operator_plan::{Etcd, Observed, Tolerance};
 
@@ -59,12 +59,8 @@ fn of_member(
     status: &EtcdClusterStatus,
 ) -> Vec<Sample> {
     let id = member.id.to_string();
-    let node = status
-        .member_states
-        .iter()
-        .find(|state| state.id == id)
-        .map(|state| state.node.clone())
-        .unwrap_or_default();
+    let state = status.member_states.iter().find(|state| state.id == id);
+    let node = state.map(|state| state.node.clone()).unwrap_or_default();
     let labels = vec![("member", member.name.clone()), ("id", id), ("node", node)];
     let role = ("role", if member.is_learner { "learner" } else { "voter" }.to_owned());
     let mut all = vec![sample(
@@ -98,21 +94,11 @@ fn of_nodes(view: &View) -> Vec<Sample> {
             all.push(sample(&gauge::CERTIFICATE, labels, seconds_of(expiry)));
         }
     }
-    for member in view
-        .members
-        .iter()
-        .filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone)
-    {
-        let gib = member
-            .status
-            .as_ref()
-            .and_then(|status| u32::try_from(status.leftover_gib).ok())
-            .unwrap_or(0);
-        all.push(sample(
-            &gauge::LEFTOVER,
-            vec![("node", member.spec.node_name.clone())],
-            f64::from(gib) * f64::from(1_u32 << 30),
-        ));
+    let is_present = |it: &&EtcdMember| it.spec.role != Role::Boot && !it.spec.node_gone;
+    for member in view.members.iter().filter(is_present) {
+        let gib = member.status.as_ref().and_then(|status| u32::try_from(status.leftover_gib).ok());
+        let bytes = f64::from(gib.unwrap_or(0)) * f64::from(1_u32 << 30);
+        all.push(sample(&gauge::LEFTOVER, vec![("node", member.spec.node_name.clone())], bytes));
     }
     all
 }

@@ -28,7 +28,7 @@ use self::conditions::Conditions;
 use super::observe::{ownership, relays};
 use super::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::{MemberExt as _, clusters};
 use crate::state::{ClusterState, PivotAttempt, Reported};
 
@@ -39,7 +39,7 @@ pub(super) async fn report(
     state: &mut ClusterState,
     observed: &Observed,
     decision: &Decision,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     log_clients(observed, &decision.plan, &mut state.reported);
     state.reported.note_hold(&decision.plan, view.now);
     let status = compute(context, view, state, observed, decision);
@@ -75,7 +75,7 @@ async fn write(
     reported: &mut Reported,
     status: EtcdClusterStatus,
     plan: &Plan,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     if view.cluster.status.as_ref() == Some(&status) {
         return Ok(view.cluster.clone());
     }
@@ -188,10 +188,7 @@ fn log_clients(observed: &Observed, plan: &Plan, reported: &mut Reported) {
 }
 
 /// Tells an EtcdCluster outside the operator's namespace, once, that it is not reconciled.
-pub(super) async fn reject_namespace(
-    context: &Context,
-    cluster: &EtcdCluster,
-) -> Result<(), ControllerError> {
+pub(super) async fn reject_namespace(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let (namespace, reason) =
         (cluster.namespace().unwrap_or_default(), ConditionReason::WrongNamespace);
     let mut status = cluster.status.clone().unwrap_or_default();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use etcd_operator_plan::{
-    AgentView, ClientCounts, Etcd, EtcdHealth, Gate, KeeperBinary, KeeperView, ListedMember, Node,
-    Observed, Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor,
+    AgentView, ClientCounts, Etcd, EtcdHealth, Gate, KeeperView, ListedMember, Node, Observed,
+    Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor,
 };
 
 use super::kubeadm;
@@ -83,9 +83,7 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
                                     members are restarted only with spec.kubeadm.allowPause"
             .into(),
         WaitFor::KeeperHandOver => {
-            let nodes = nodes_where(observed, |seat| {
-                matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::Upgrading)
-            });
+            let nodes = nodes_where(observed, |seat| seat.binary.is_changing());
             format!("the keeper upgrade on {nodes}; etcd keeps running")
         }
     }

@@ -18,7 +18,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::{Connections, Pivot, PivotAttempt};
+use crate::state::{Connections, Listed, Pivot, PivotAttempt};
 
 /// How often the API is asked whether boot etcd was signalled.
 const POLL: Duration = Duration::from_millis(200);
@@ -50,11 +50,8 @@ pub(super) async fn count_clients(
 ) -> StepResult {
     let listeners = clients::listeners(view);
     let Some(boot) = listeners.first() else { return Ok(Applied::Done) };
-    if view
-        .seats()
-        .into_iter()
-        .all(|member| member.member_id().is_some_and(|id| view.status_of(id).is_some()))
-    {
+    let responds = |member| view.by_member_id(member).is_some_and(Listed::responds);
+    if view.seats().into_iter().all(responds) {
         attempt.listening_since.get_or_insert(view.now);
     }
     let nonces = view.members.iter().map(|member| member.spec.nonce.as_str());

@@ -9,7 +9,7 @@ use crate::cluster::apply::etcd::{Applied, StepResult};
 use crate::cluster::observe::boot;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::objects::{MemberExt as _, clusters, members};
 
 /// What stops boot etcd.
@@ -37,11 +37,7 @@ impl<'a> Shutdown<'a> {
         }
     }
 
-    pub(super) async fn request(
-        &self,
-        context: &Context,
-        drain: &BootDrain,
-    ) -> Result<(), ControllerError> {
+    pub(super) async fn request(&self, context: &Context, drain: &BootDrain) -> Result<()> {
         match self {
             Self::Agent(member) => set_drain(context, member, Some(drain)).await,
             Self::Command(name) => {
@@ -63,11 +59,9 @@ impl<'a> Shutdown<'a> {
         match self {
             Self::Agent(member) => {
                 let member = members::reload(context, member).await.ok()?;
-                match member
-                    .boot_status()
-                    .filter(|boot| boot.drain_id.as_deref() == Some(id))?
-                    .drain_step?
-                {
+                let status =
+                    member.boot_status().filter(|it| it.drain_id.as_deref() == Some(id))?;
+                match status.drain_step? {
                     BootDrainStep::Signalled | BootDrainStep::Gone => Some(Answer::Signalled),
                     BootDrainStep::Failed | BootDrainStep::StartedAgain => Some(Answer::Refused),
                 }
@@ -86,7 +80,7 @@ impl<'a> Shutdown<'a> {
     }
 
     /// If the request was carried out meanwhile, the kubelet or the command restarts boot etcd.
-    pub(super) async fn cancel(&self, context: &Context) -> Result<(), ControllerError> {
+    pub(super) async fn cancel(&self, context: &Context) -> Result<()> {
         match self {
             Self::Agent(member) => {
                 set_drain(context, &members::reload(context, member).await?, None).await
@@ -100,7 +94,7 @@ async fn set_drain(
     context: &Context,
     member: &EtcdMember,
     drain: Option<&BootDrain>,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.boot.iter_mut().for_each(|boot| boot.drain = drain.cloned())
     };
@@ -140,7 +134,7 @@ async fn edit_request(
     context: &Context,
     name: &str,
     edit: impl Fn(&mut Option<CommandOrder>, Option<&CommandAnswer>) -> bool,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     loop {
         let mut object = clusters::get(context, name).await?;
         let answer = CommandAnswer::of(&object);

@@ -22,7 +22,7 @@ use crate::cluster::observe::kubeadm;
 use crate::cluster::status::events::{self, Resource};
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::apply_params;
 use crate::state::{Applied, GuardImage, Guards, Published, Reported};
 
@@ -77,7 +77,7 @@ async fn sync(
     view: &View,
     published: &mut Published,
     nodes: Placement,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let Some(image) = own_image(context, published).await? else { return Ok(()) };
     let wanted = Guards {
         cluster: view.name(),
@@ -106,10 +106,7 @@ async fn sync(
 }
 
 /// Returns `None` if the controller runs in no pod.
-async fn own_image(
-    context: &Context,
-    published: &Published,
-) -> Result<Option<GuardImage>, ControllerError> {
+async fn own_image(context: &Context, published: &Published) -> Result<Option<GuardImage>> {
     if let Some(known) = published.guard_image.get() {
         return Ok(known.clone());
     }
@@ -120,15 +117,8 @@ async fn own_image(
         .map_err(api_error("reading the controller's own pod"))?;
     let image = pod.and_then(|pod| pod.spec).and_then(|spec| {
         let image = spec.containers.first()?.image.clone()?;
-        Some(GuardImage {
-            image,
-            pull_secrets: spec
-                .image_pull_secrets
-                .into_iter()
-                .flatten()
-                .map(|secret| secret.name)
-                .collect(),
-        })
+        let secrets = spec.image_pull_secrets.into_iter().flatten();
+        Some(GuardImage { image, pull_secrets: secrets.map(|secret| secret.name).collect() })
     });
     Ok(published.guard_image.get_or_init(|| image).clone())
 }
@@ -142,7 +132,7 @@ fn custom_taints(view: &View, nodes: &BTreeMap<String, i32>) -> BTreeSet<String>
         .collect()
 }
 
-async fn is_intact(context: &Context, guards: &Guards) -> Result<bool, ControllerError> {
+async fn is_intact(context: &Context, guards: &Guards) -> Result<bool> {
     let name = Group::Main.name(&guards.cluster);
     let budget =
         context.api::<PodDisruptionBudget>().get_opt(&name).await.map_err(api_error(READING))?;
@@ -156,14 +146,14 @@ async fn is_intact(context: &Context, guards: &Guards) -> Result<bool, Controlle
     Ok(guards.is_frozen || has_budget && has_replicas)
 }
 
-async fn apply_budget(context: &Context, guards: &Guards) -> Result<(), ControllerError> {
+async fn apply_budget(context: &Context, guards: &Guards) -> Result<()> {
     let (name, patch) =
         (Group::Main.name(&guards.cluster), Patch::Apply(manifests::budget(guards)));
     let applied = context.api::<PodDisruptionBudget>().patch(&name, &apply_params(), &patch).await;
     applied.map(drop).map_err(api_error("applying the PodDisruptionBudget of the quorum guards"))
 }
 
-async fn apply_deployments(context: &Context, guards: &Guards) -> Result<(), ControllerError> {
+async fn apply_deployments(context: &Context, guards: &Guards) -> Result<()> {
     let name = Group::Main.name(&guards.cluster);
     let frozen = if guards.is_frozen {
         context.api::<Deployment>().get_opt(&name).await.map_err(api_error(READING))?
@@ -194,7 +184,7 @@ async fn apply_group(
     guards: &Guards,
     group: Group,
     nodes: &Placement,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     let patch = Patch::Apply(manifests::deployment(guards, group, nodes));
     let applied = context
         .api::<Deployment>()
@@ -204,7 +194,7 @@ async fn apply_group(
 }
 
 /// Changes only the number of replicas, so that no guard is replaced.
-async fn scale(context: &Context, name: &str, replicas: usize) -> Result<(), ControllerError> {
+async fn scale(context: &Context, name: &str, replicas: usize) -> Result<()> {
     let patch = Patch::Merge(json!({"spec": {"replicas": replicas}}));
     match context.api::<Deployment>().patch(name, &PatchParams::default(), &patch).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
