@@ -58,16 +58,15 @@ async fn switch_to_recovered(
     endpoint: String,
     record: &Record,
 ) -> Result<bool> {
-    let is_datastore = view.boot_endpoint().is_some();
     // The API may still run on old members that this controller cannot reach.
-    if is_datastore
+    if view.mode.serves_api
         && !recovery::serves_api(record.revision, observe::recovery::api_revision(context).await?)
     {
         return Ok(false);
     }
     let Ok(lineage) = i64::try_from(record.lineage) else { return Ok(false) };
     let lineage = lineage.max(view.status.lineage + 1);
-    let outdated = if is_datastore {
+    let outdated = if view.mode.serves_api {
         restore::fail_outdated(context, &view.name(), &record.restored).await?
     } else {
         Vec::new()
