@@ -60,6 +60,7 @@ const BOOT: MemberId = MemberId(0xb);
 /// Boot etcd is alone, the preflight has passed, the snapshot is taken, and there is no seat.
 fn before_the_first_change(nodes: usize, size: u32) -> Observed {
     Observed {
+        step_rules: crate::StepRules::Full,
         kubeadm: None,
         now: NOW,
         spec: Spec::of_size(size),
@@ -80,7 +81,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         learner_timeout: LEARNER_TIMEOUT,
         replace_after: GRACE,
         roll_out_timeout: crate::RollOutTimers::default().timeout,
-        adds_beside_dead: true,
+        adds_while_voter_down: true,
         roll_out_refused: None,
         rolled_back: None,
         roll_out: Preparation::Ready,

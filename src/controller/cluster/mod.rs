@@ -4,10 +4,12 @@ mod apply;
 mod desired;
 mod observe;
 mod reconcile;
+mod remember;
 mod resources;
 mod status;
 #[cfg(test)]
-mod testing;
+pub(crate) mod testing;
+mod validate;
 mod view;
 
 use std::sync::Arc;
@@ -16,7 +18,6 @@ use std::time::Duration;
 use etcd_operator_api::EtcdMember;
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{clock, list, watch_config};
-use etcd_operator_plan::lifecycle::ownership::Kind;
 use futures::StreamExt as _;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::{Action, Controller};
@@ -25,10 +26,11 @@ use kube::{Api, ResourceExt as _};
 use tracing::Instrument as _;
 
 use self::observe::Outline;
-pub use self::observe::pod_spec::{PodError, check_pod};
+pub use self::validate::{PodError, check_pod};
 use crate::context::Context;
-use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError};
+use crate::error::{AFTER_CONFLICT, AFTER_ERROR, ControllerError, Result};
 use crate::metrics::Outcome;
+use crate::mode;
 
 /// The requeue interval of a settled cluster. etcd's health cannot be watched.
 const RESYNC: Duration = Duration::from_secs(10);
@@ -51,10 +53,10 @@ pub(crate) async fn serve(context: Arc<Context>) {
         .await;
 }
 
-async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action, ControllerError> {
+async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action> {
     let (cluster, name) = (&outline.0, outline.name_any());
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
-    let is_datastore = is_ours && observe::ownership::kind(cluster, &[]) == Kind::Datastore;
+    let is_datastore = is_ours && mode::of(cluster, &[]).serves_api;
     let _permit = if is_datastore { None } else { context.permits.acquire().await.ok() };
     if !context.lease.may_act() || context.is_stopping() {
         return Ok(Action::await_change());

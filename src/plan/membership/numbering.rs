@@ -18,8 +18,8 @@ pub struct OrderVersion {
 /// The counters that a node has used.
 #[derive(Clone, Copy, Debug)]
 pub struct History {
-    /// Whether the cluster is standalone, so that an earlier one may have had the same name.
-    pub is_standalone: bool,
+    /// Whether a deleted cluster may have had the same name.
+    pub may_have_predecessor: bool,
     /// The cluster's lineage.
     pub lineage: i64,
     /// The generation in the node's EtcdMember.
@@ -53,7 +53,7 @@ impl History {
     }
 
     fn earlier_sequence(&self) -> i64 {
-        if self.is_standalone { self.known.sequence } else { 0 }
+        if self.may_have_predecessor { self.known.sequence } else { 0 }
     }
 }
 
@@ -90,7 +90,7 @@ impl Release {
 
 /// Whether this etcd accepts a learner while a voter is down (`mayAddMember`).
 #[must_use]
-pub fn adds_beside_dead(version: &EtcdVersion) -> bool {
+pub fn adds_while_voter_down(version: &EtcdVersion) -> bool {
     match version.minor() {
         MinorVersion(3, 5) => version.patch() >= 30,
         MinorVersion(3, 6) => version.patch() >= 11,

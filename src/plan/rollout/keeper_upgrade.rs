@@ -13,9 +13,7 @@ use crate::{
 /// The next upgrade, or what it waits for. All members are healthy when this is called.
 pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
     // What failed on one node is not tried on the next.
-    if let Some((seat, message)) =
-        o.seats.iter().find_map(|seat| refused(seat).map(|message| (seat, message)))
-    {
+    if let Some((seat, message)) = o.seats.iter().find_map(|seat| Some((seat, refused(seat)?))) {
         return Some(Plan::hold(
             HoldReason::KeeperHandOverFailed,
             format!(
@@ -26,24 +24,13 @@ pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
             ),
         ));
     }
-    if o.seats
-        .iter()
-        .any(|seat| matches!(seat.binary, KeeperBinary::Ordered | KeeperBinary::HandingOver))
-    {
-        return Some(Plan::Wait {
-            what: WaitFor::KeeperHandOver,
-            requeue_after: SLOW_REQUEUE / 10,
-        });
+    if o.seats.iter().any(|seat| seat.binary.is_changing()) {
+        let requeue_after = SLOW_REQUEUE / 10;
+        return Some(Plan::Wait { what: WaitFor::KeeperHandOver, requeue_after });
     }
-    if !may_begin(o) {
-        return None;
-    }
-    let outdated = o
-        .seats
-        .iter()
-        .filter(|seat| seat.binary == KeeperBinary::Outdated)
-        .min_by_key(|seat| &seat.node)?;
-    Some(Plan::Do(Step::HandOverKeeper { node: outdated.node.clone() }))
+    let outdated = o.seats.iter().filter(|seat| seat.binary == KeeperBinary::Outdated);
+    let next = outdated.min_by_key(|seat| &seat.node)?;
+    may_begin(o).then(|| Plan::Do(Step::UpgradeKeeper { node: next.node.clone() }))
 }
 
 /// Whether the seats allow an upgrade to start.
@@ -60,26 +47,17 @@ pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let others = || members.iter().filter(|m| !m.peer_urls.contains(&ordered.peer_url));
     let is_safe = others().all(|m| is_healthy(m) && !m.is_learner)
         && o.seats.iter().all(|seat| stays(o, seat));
-    (!is_safe).then(|| Plan::Do(Step::CallOffHandOver { node: ordered.node.clone() }))
+    (!is_safe).then(|| Plan::Do(Step::CancelKeeperUpgrade { node: ordered.node.clone() }))
 }
 
 fn refused(seat: &Seat) -> Option<&str> {
-    match &seat.binary {
-        KeeperBinary::Refused { message } => Some(message),
-        KeeperBinary::Unknown
-        | KeeperBinary::Current
-        | KeeperBinary::Outdated
-        | KeeperBinary::Ordered
-        | KeeperBinary::HandingOver => None,
-    }
+    if let KeeperBinary::Refused { message } = &seat.binary { Some(message) } else { None }
 }
 
 /// Whether its etcd is running, or left to kubeadm's pod, on a node that is not about to be taken
 /// down.
 fn is_stable(o: &Observed, seat: &Seat) -> bool {
-    let node = o.kubeadm.as_ref().and_then(|kubeadm| kubeadm.node(&seat.node));
-    let is_idle = node.is_some_and(|node| node.custody.is_kubeadms());
-    (seat.keeper == KeeperView::Running || is_idle) && stays(o, seat)
+    (seat.keeper == KeeperView::Running || o.is_keeper_idle(&seat.node)) && stays(o, seat)
 }
 
 fn stays(o: &Observed, seat: &Seat) -> bool {

@@ -2,6 +2,7 @@
 //!
 //! Each rule has an input of its own, which the controller observes only when it reaches the rule.
 
+pub(crate) mod kubeadm;
 pub(crate) mod steps;
 
 /// One concern of an EtcdCluster's reconcile.
@@ -17,10 +18,8 @@ pub enum Rule {
     Kubeadm,
     /// Leaves everything else to the replica that holds the Lease.
     Standby,
-    /// Adopts a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
+    /// Switches to a cluster that was recovered on a node: [`crate::lifecycle::recovery`].
     Recovery,
-    /// Counts how long learners and unprepared members have stalled: [`crate::Progress`].
-    Progress,
     /// Signs certificate requests: [`crate::lifecycle::certificates`].
     Certificates,
     /// Prepares a standalone cluster for its bootstrap: [`crate::lifecycle::standalone`].
@@ -48,16 +47,15 @@ pub enum Rule {
 }
 
 /// All rules, in the order in which they are tried, and when each applies.
-pub const RULES: [(Rule, When); 19] = [
+pub const RULES: [(Rule, When); 18] = [
     (Rule::Deletion, When::Leader),
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
     (Rule::Alarm, When::Always),
-    // Every replica needs a certificate of its own for that.
+    // To repair etcd, every replica needs a client certificate of its own.
     (Rule::Kubeadm, When::Always),
     (Rule::Standby, When::NotLeader),
     (Rule::Recovery, When::Always),
-    (Rule::Progress, When::Always),
     // Nothing else keeps a paused cluster's certificates from expiring.
     (Rule::Certificates, When::Always),
     (Rule::Standalone, When::Managed),
@@ -93,7 +91,7 @@ pub struct Scope {
     pub is_leader: bool,
     /// `spec.paused`.
     pub is_paused: bool,
-    /// See [`crate::lifecycle::ownership::Kind::is_managed`].
+    /// See [`crate::Mode::is_managed`].
     pub is_managed: bool,
 }
 

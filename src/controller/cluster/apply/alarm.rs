@@ -9,7 +9,7 @@ use crate::cluster::observe::{self, admission, maintenance};
 use crate::cluster::status;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::state::ClusterState;
 
 /// How many steps are kept for Events, until those can be written again.
@@ -20,8 +20,8 @@ pub(crate) async fn run(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
-    if maintenance::corrupt(view).is_empty() && maintenance::full(view).is_empty() {
+) -> Result<Option<End>> {
+    if !maintenance::has_alarm(view) {
         return Ok(None);
     }
     let observed = observe::observed(context, view, state);
@@ -47,14 +47,15 @@ pub(crate) async fn run(
     })
 }
 
-/// Nothing can be announced. Another replica that takes the same step takes it for the same member.
+/// No intent can be written during an alarm. That is safe, because each step names its member, so a
+/// second replica can only repeat it.
 async fn repair(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
     observed: &Observed,
     step: &Step,
-) -> Result<(), ControllerError> {
+) -> Result<()> {
     if view.is_stale() || !admission::is_membership_unchanged(view, &mut state.connections).await {
         return Ok(());
     }

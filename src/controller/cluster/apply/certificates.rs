@@ -1,5 +1,6 @@
 //! Signs the agents' certificate requests. The controller chooses the names, not the request.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use etcd_operator_api::member::{Certificates, Csr, EtcdMember};
@@ -11,9 +12,8 @@ use kube::ResourceExt as _;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, members};
-use crate::state::ClusterState;
 
 #[derive(Debug, thiserror::Error)]
 enum SignError {
@@ -32,13 +32,13 @@ enum SignError {
 pub(crate) async fn sign(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
-) -> Result<bool, ControllerError> {
+    unsigned: &mut BTreeMap<String, String>,
+) -> Result<bool> {
     let Ok(ca) = &view.ca else { return Ok(false) };
     let mut is_changed = false;
     for member in &view.members {
         let name = member.name_any();
-        let previous = state.lifecycle.unsigned.remove(&name);
+        let previous = unsigned.remove(&name);
         match renewed(view, ca, member) {
             Ok(None) => {}
             Ok(issued) => {
@@ -51,7 +51,7 @@ pub(crate) async fn sign(
                 if previous.as_ref() != Some(&why) {
                     tracing::warn!(member = name, why, "not signing the certificate requests");
                 }
-                state.lifecycle.unsigned.insert(name, why);
+                unsigned.insert(name, why);
             }
         }
     }
@@ -64,12 +64,8 @@ fn renewed(view: &View, ca: &Ca, member: &EtcdMember) -> Result<Option<Certifica
         (&member.spec.node_name, member.status.as_ref().and_then(|status| status.csr.as_ref()));
     let of_node = view.eligible_node(node).map(|node| view.own_ips(node)).unwrap_or_default();
     let mut ips = of_node.clone();
-    for address in member
-        .order()
-        .iter()
-        .flat_map(|order| [&order.peer_url, &order.client_url])
-        .filter_map(|url| url::address(url))
-    {
+    let urls = member.order().into_iter().flat_map(|order| [&order.peer_url, &order.client_url]);
+    for address in urls.filter_map(|url| url::address(url)) {
         if !ips.contains(&address.ip()) {
             ips.push(address.ip());
         }
@@ -133,7 +129,7 @@ fn issue(
 
 /// The DNS names of a standalone cluster's Service.
 fn service_names(view: &View) -> Vec<String> {
-    if !view.is_standalone() {
+    if !view.mode.serves_applications {
         return Vec::new();
     }
     let name = desired::client_name(view);

@@ -12,9 +12,9 @@ use crate::cluster::resources::quorum_guards;
 use crate::cluster::status::deletion as status;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::{ControllerError, Result};
 use crate::objects::{MemberExt as _, clusters, members};
-use crate::state::ClusterState;
+use crate::state::{Published, Reported};
 
 const AFTER_WRITE: Duration = Duration::from_secs(1);
 /// An agent's answer triggers a reconcile by itself.
@@ -24,13 +24,14 @@ const WHILE_WAITING: Duration = Duration::from_secs(5);
 pub(crate) async fn run(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
+    published: &mut Published,
+    reported: &mut Reported,
+) -> Result<Option<End>> {
     let Some(deleted) = observe::ownership::deleted(view) else { return Ok(None) };
     let action = deleted.decide();
     if let Action::Stop(_) | Action::Finish = action {
         // A node drain must not wait for members that are going away.
-        quorum_guards::remove(context, view, state).await;
+        quorum_guards::remove(context, view, published, reported).await;
     }
     match action {
         Action::RemoveFinalizer => {
@@ -48,11 +49,7 @@ pub(crate) async fn run(
     }
 }
 
-async fn stop_all(
-    context: &Context,
-    view: &View,
-    stopping: &Stopping,
-) -> Result<End, ControllerError> {
+async fn stop_all(context: &Context, view: &View, stopping: &Stopping) -> Result<End> {
     let cluster = view.name();
     for node in &stopping.create {
         let blank =
@@ -70,7 +67,7 @@ async fn stop_all(
     Ok(End::waiting(if has_written { AFTER_WRITE } else { WHILE_WAITING }))
 }
 
-async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(), ControllerError> {
+async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<()> {
     let (nonce, known) = (unique_id("retire"), member.known_order());
     let first = view.status.founding.as_ref().filter(|first| first.node == member.spec.node_name);
     let edit = |spec: &mut EtcdMemberSpec| {
@@ -79,8 +76,7 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
         let Some(seat) = &mut spec.seat else { return };
         seat.measure_data = false;
         let order = &mut seat.order;
-        // The first member's order may have only its permission to bootstrap, which is removed
-        // here.
+        // The first member's order may have no IDs yet, and needs them once it may not bootstrap.
         if let (None, Some(first)) = (&order.member_id, first) {
             (order.cluster_id, order.member_id) =
                 (Some(first.cluster_id.clone()), Some(first.member_id.clone()));
@@ -97,7 +93,7 @@ async fn stop(context: &Context, view: &View, member: &EtcdMember) -> Result<(),
     Err(error)
 }
 
-async fn finish(context: &Context, view: &View) -> Result<(), ControllerError> {
+async fn finish(context: &Context, view: &View) -> Result<()> {
     for member in &view.members {
         if let Err(error) = members::set_owners(context, member, view.owners()).await {
             let message = format!(

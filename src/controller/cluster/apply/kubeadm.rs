@@ -1,6 +1,8 @@
 //! Writes the requests to the nodes of a kubeadm cluster.
 
-use etcd_operator_api::member::{ClientRequest, EtcdMember, EtcdMemberSpec, RestartSpec, Seat};
+use etcd_operator_api::member::{
+    ClientRequest, EtcdMember, EtcdMemberSpec, KubeadmSpec, RestartSpec, Seat,
+};
 use etcd_operator_plan::lifecycle::member_sync::Match;
 use etcd_operator_plan::membership::numbering::OrderVersion;
 use etcd_operator_plan::{Goal, Restart};
@@ -11,25 +13,25 @@ use super::member_sync::seat_listed;
 use crate::cluster::observe::kubeadm;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, backups, members};
-use crate::state::ClusterState;
+use crate::state::Connections;
 
-/// Two replicas, and the two that replace them.
+/// How many certificate requests are kept: those of two replicas, and of the two that replace them.
 const CLIENT_REQUESTS: usize = 4;
-/// The adoption does not start without its backup, so that gets more time than one before a change.
+/// This is far longer than for other backups, because the adoption cannot start without this one.
 const BACKUP_TIMEOUT_SECONDS: i64 = 3600;
 
 /// Writes `spec.kubeadm` of the EtcdMembers. Returns whether anything has changed.
 pub(crate) async fn configure(
     context: &Context,
     view: &View,
-    state: &ClusterState,
-) -> Result<bool, ControllerError> {
+    connections: &Connections,
+) -> Result<bool> {
     let Some(goal) = kubeadm::goal(view) else { return Ok(false) };
     let is_withdrawing = goal == Goal::Release || kubeadm::was_checked(view);
     let holder = &context.args.holder;
-    let request = state.connections.pending_key.as_ref();
+    let request = connections.pending_key.as_ref();
     let request = request.map(|key| ClientRequest { holder: holder.clone(), csr: key.csr.clone() });
     let edit = |spec: &mut EtcdMemberSpec| {
         let kubeadm = spec.kubeadm.get_or_insert_default();
@@ -75,7 +77,7 @@ pub(super) async fn back_up(context: &Context, view: &View, node: &NodeName) -> 
 }
 
 /// `kind` is [`Request::Adopt`] or [`Request::Release`].
-pub(super) async fn hand_over(
+pub(super) async fn request_transfer(
     context: &Context,
     view: &View,
     node: &NodeName,
@@ -98,11 +100,20 @@ pub(super) async fn hand_over(
     Ok(Applied::Done)
 }
 
+/// `spec.kubeadm` of a new EtcdMember.
+pub(super) fn initial_spec(view: &View) -> Option<KubeadmSpec> {
+    kubeadm::goal(view).map(|_| KubeadmSpec::default())
+}
+
+/// Whether the member's data is not the operator's to archive, because kubeadm has removed the
+/// member or runs it again.
+pub(super) fn keeps_data(spec: &EtcdMemberSpec) -> bool {
+    let id = spec.seat.as_ref().and_then(|seat| seat.order.member_id.as_ref());
+    spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.replaces.as_ref() != id)
+}
+
 /// Records that the operator itself removes this node's member, so that it may add another.
-pub(super) async fn mark_replaced(
-    context: &Context,
-    member: &EtcdMember,
-) -> Result<EtcdMember, ControllerError> {
+pub(super) async fn mark_replaced(context: &Context, member: &EtcdMember) -> Result<EtcdMember> {
     let id = member.order().and_then(|order| order.member_id.clone());
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.kubeadm.iter_mut().for_each(|kubeadm| kubeadm.replaces.clone_from(&id));

@@ -1,7 +1,7 @@
 //! Creates and corrects EtcdMembers. Nothing here changes etcd.
 
 use etcd_operator_api::member::{
-    BootSpec, EtcdMember, EtcdMemberSpec, KubeadmSpec, Pod, Role, RunSpec, Seat, boot_name,
+    BootSpec, EtcdMember, EtcdMemberSpec, Pod, Role, RunSpec, Seat, boot_name,
 };
 use etcd_operator_client::unique_id;
 use etcd_operator_plan::lifecycle::member_sync::{Action, Cluster, Edit, Match};
@@ -13,17 +13,17 @@ use super::{kubeadm, seats};
 use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::members;
-use crate::state::ClusterState;
+use crate::state::Membership;
 
 /// Applies the actions of a rule. Returns whether anything has changed.
 pub(crate) async fn run(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     rule: fn(&Cluster<'_>) -> Vec<Action>,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let actions = rule(&observe::member_sync::cluster(view, state, &context.args.holder));
     let mut is_changed = false;
     for action in actions {
@@ -44,7 +44,7 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
     let cluster = view.name();
     let mut spec =
         members::blank(&cluster, node.as_str(), Role::Candidate, view.status.lineage.max(1));
-    spec.kubeadm = view.is_kubeadm().then(KubeadmSpec::default);
+    spec.kubeadm = kubeadm::initial_spec(view);
     if let Some(listed) = listed {
         tracing::info!(%node, member = %listed.id, "re-creating the EtcdMember of a listed member");
         seat_listed(view, &mut spec, listed, 1);
@@ -58,7 +58,7 @@ async fn create(context: &Context, view: &View, node: &NodeName, listed: Option<
         .is_ok()
 }
 
-async fn create_boot(context: &Context, view: &View) -> Result<bool, ControllerError> {
+async fn create_boot(context: &Context, view: &View) -> Result<bool> {
     let (Some(endpoint), Some(node)) = (view.boot_endpoint(), &view.boot_node) else {
         return Ok(false);
     };
@@ -67,12 +67,7 @@ async fn create_boot(context: &Context, view: &View) -> Result<bool, ControllerE
     members::create(context, &boot_name(&view.name()), None, spec).await.map(|()| true)
 }
 
-async fn apply(
-    context: &Context,
-    view: &View,
-    member: &EtcdMember,
-    edit: &Edit,
-) -> Result<bool, ControllerError> {
+async fn apply(context: &Context, view: &View, member: &EtcdMember, edit: &Edit) -> Result<bool> {
     if let Edit::Reseat(..) | Edit::CancelDrain | Edit::SetPeers(_) = edit {
         tracing::info!(member = member.name_any(), ?edit, "correcting the EtcdMember");
     }
@@ -85,13 +80,15 @@ async fn apply(
         Edit::Reseat(listed, version) => {
             update(&|spec| {
                 seat_listed(view, spec, *listed, version.sequence);
-                // An earlier restore would replace the data once more.
+                // A leftover restore request would replace the data again.
                 (spec.lineage, spec.restore) = (version.lineage, None);
             })
             .await
         }
         Edit::MarkNodeGone(is_gone) => update(&|spec| spec.node_gone = *is_gone).await,
-        Edit::RaiseSequence(sequence) => update(&|spec| raise_sequence(spec, *sequence)).await,
+        Edit::RaiseSequence(sequence) => {
+            update(&|spec| raise_sequence(view, spec, *sequence)).await
+        }
         Edit::RaiseLineage(lineage) => {
             update(&|spec| {
                 spec.lineage = *lineage;
@@ -131,10 +128,10 @@ pub(super) fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match,
     spec.seat = Some(seat);
 }
 
-fn raise_sequence(spec: &mut EtcdMemberSpec, sequence: i64) {
+fn raise_sequence(view: &View, spec: &mut EtcdMemberSpec, sequence: i64) {
     let Some(seat) = &mut spec.seat else { return };
     seat.order.sequence = sequence;
-    if seat.order.run == RunSpec::Wait && spec.kubeadm.is_none() {
+    if seat.order.run == RunSpec::Wait && view.mode.names_members {
         spec.generation = spec.generation.max(sequence);
         seat.order.member_name = format!("{}-{}", spec.node_name, spec.generation);
     }

@@ -10,20 +10,20 @@ use super::End;
 use crate::cluster::view::View;
 use crate::cluster::{observe, status};
 use crate::context::Context;
-use crate::error::{ControllerError, ReadError};
-use crate::state::ClusterState;
+use crate::error::{ReadError, Result};
+use crate::state::{ClusterState, Lifecycle};
 
 pub(crate) async fn block_duplicate(
     context: &Context,
     view: &mut View,
     state: &mut ClusterState,
-) -> Result<Option<End>, ControllerError> {
+) -> Result<Option<End>> {
     let Some(why) =
-        observe::ownership::duplicate(context, &view.cluster, &mut state.lifecycle).await?
+        observe::ownership::duplicate(context, &view.cluster, &mut state.caches).await?
     else {
         return Ok(None);
     };
-    // With the other cluster's members in its status, this one would pass for the datastore.
+    // If its status listed the other cluster's members, this one would look like the datastore.
     if view.seats().is_empty() {
         view.etcd = Err(Arc::new(ReadError::Duplicate(why.clone())));
     }
@@ -36,9 +36,9 @@ pub(crate) async fn block_duplicate(
 }
 
 /// Yields the Lease if this replica reaches the API, but not the datastore on which that runs.
-pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut ClusterState) {
-    let previous = state.lifecycle.etcd_silence.take();
-    if !view.cluster.spec.is_datastore()
+pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut Lifecycle) {
+    let previous = state.etcd_silence.take();
+    if !view.mode.claims_datastore
         || view.status.cluster_id.is_none()
         || view.credentials_error().is_some()
     {
@@ -52,6 +52,6 @@ pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut Clust
         context.yields.fetch_add(1, Ordering::Relaxed);
         context.lease.step_aside(YIELD_FOR);
     } else {
-        state.lifecycle.etcd_silence = Some(silence);
+        state.etcd_silence = Some(silence);
     }
 }

@@ -12,24 +12,28 @@ use crate::cluster::desired;
 use crate::cluster::observe::preflight::participants;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{Request, members};
-use crate::state::{ClusterState, PreflightRun};
+use crate::state::{PivotAttempt, PreflightRun};
 
-pub(super) async fn start(context: &Context, view: &View, state: &mut ClusterState) -> StepResult {
-    request(context, view, state, None).await.map(|()| Applied::Done)
+pub(super) async fn start(
+    context: &Context,
+    view: &View,
+    attempt: &mut PivotAttempt,
+) -> StepResult {
+    request(context, view, attempt, None).await.map(|()| Applied::Done)
 }
 
 /// Asks again, some time after a check has failed.
 pub(crate) async fn repeat(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
     result: &Preflight,
-) -> Result<(), ControllerError> {
-    let requested_at = state.pivot.attempt.preflight.as_ref().map(|run| run.requested_at);
+) -> Result<()> {
+    let requested_at = attempt.preflight.as_ref().map(|run| run.requested_at);
     match requested_at.and_then(|at| preflight::repeats(result, at, view.now)) {
-        Some(failure) => request(context, view, state, Some(failure.to_owned())).await,
+        Some(failure) => request(context, view, attempt, Some(failure.to_owned())).await,
         None => Ok(()),
     }
 }
@@ -37,10 +41,10 @@ pub(crate) async fn repeat(
 async fn request(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
     previous_failure: Option<String>,
-) -> Result<(), ControllerError> {
-    let ours = state.pivot.attempt.preflight.as_ref().map(|run| run.id.as_str());
+) -> Result<()> {
+    let ours = attempt.preflight.as_ref().map(|run| run.id.as_str());
     let theirs = participants(view)
         .filter_map(|member| Some(member.spec.preflight.as_ref()?.id.as_str()))
         .max();
@@ -58,7 +62,7 @@ async fn request(
         members::change(context, member, edit).await?;
     }
     let requested_at = Request::Preflight.issued_at(&id).unwrap_or(view.now);
-    state.pivot.attempt.preflight = Some(PreflightRun { id, requested_at, previous_failure });
+    attempt.preflight = Some(PreflightRun { id, requested_at, previous_failure });
     Ok(())
 }
 
@@ -66,7 +70,7 @@ fn common_spec(view: &View, id: String) -> PreflightSpec {
     let boot = view.listed().first();
     let boot_peers = boot.iter().flat_map(|boot| &boot.peer_urls).map(String::as_str);
     // A standalone cluster shares its disks with the datastore, and must not be able to fill them.
-    let need_bytes = if view.is_standalone() {
+    let need_bytes = if view.mode.bootstraps {
         Some(desired::settings(view).quota_backend_bytes)
     } else {
         boot.and_then(|boot| boot.status.as_ref())

@@ -1,4 +1,4 @@
-//! Adopts a cluster that was recovered or reinstalled without the controller.
+//! Switches to a cluster that was recovered or reinstalled without the controller.
 
 use etcd_operator_api::cluster::Intent;
 use etcd_operator_api::member::{BootSpec, EtcdMemberSpec, Role};
@@ -14,60 +14,59 @@ use crate::cluster::observe::{self, recovery::Replacement};
 use crate::cluster::status::events;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{clusters, members};
 use crate::restore;
 use crate::state::ClusterState;
 
 /// Returns whether the status now describes another cluster.
-pub(crate) async fn adopt(
+pub(crate) async fn follow_replacement(
     context: &Context,
     view: &View,
     state: &mut ClusterState,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Some(replacement) = observe::recovery::replacement(view, &mut state.connections).await
     else {
         state.lifecycle.successor_since = None;
         return Ok(false);
     };
-    if !recovery::may_adopt(*state.lifecycle.successor_since.get_or_insert(view.now), view.now) {
+    if !recovery::may_switch(*state.lifecycle.successor_since.get_or_insert(view.now), view.now) {
         return Ok(false);
     }
-    let is_adopted = match replacement {
+    let has_switched = match replacement {
         Replacement::Recovered { endpoint, record } => {
-            adopt_recovered(context, view, endpoint, &record).await?
+            switch_to_recovered(context, view, endpoint, &record).await?
         }
         Replacement::Reinstalled { boot, cluster_id } => {
             let is_restarted = restart_pivot(context, view, boot.as_ref(), cluster_id).await?;
-            // Each attempt is a write, so the next one waits again.
+            // Wait again before the next attempt, because each one writes to the API.
             state.lifecycle.successor_since = None;
             is_restarted
         }
     };
-    if is_adopted {
+    if has_switched {
         state.reset();
         // The members that are added next replace lost ones.
         state.membership.lost_at = Some(view.now);
     }
-    Ok(is_adopted)
+    Ok(has_switched)
 }
 
-async fn adopt_recovered(
+async fn switch_to_recovered(
     context: &Context,
     view: &View,
     endpoint: String,
     record: &Record,
-) -> Result<bool, ControllerError> {
-    let is_datastore = view.boot_endpoint().is_some();
+) -> Result<bool> {
     // The API may still run on old members that this controller cannot reach.
-    if is_datastore
+    if view.mode.serves_api
         && !recovery::serves_api(record.revision, observe::recovery::api_revision(context).await?)
     {
         return Ok(false);
     }
     let Ok(lineage) = i64::try_from(record.lineage) else { return Ok(false) };
     let lineage = lineage.max(view.status.lineage + 1);
-    let outdated = if is_datastore {
+    let outdated = if view.mode.serves_api {
         restore::fail_outdated(context, &view.name(), &record.restored).await?
     } else {
         Vec::new()
@@ -75,7 +74,7 @@ async fn adopt_recovered(
     let mut status = EtcdClusterStatus {
         lineage,
         cluster_id: Some(record.cluster_id.clone()),
-        // These two date from the time of the backup.
+        // The intent and the restore came back with the backup, and are outdated.
         intent: None,
         restore: None,
         // The seats may know no endpoint that responds.
@@ -101,7 +100,7 @@ async fn restart_pivot(
     view: &View,
     boot: &dyn Endpoint,
     cluster_id: ClusterId,
-) -> Result<bool, ControllerError> {
+) -> Result<bool> {
     let Some(object) = write_through(context, view, boot).await? else {
         tracing::warn!(
             boot = boot.url(),
@@ -147,7 +146,7 @@ async fn write_through(
     context: &Context,
     view: &View,
     boot: &dyn Endpoint,
-) -> Result<Option<EtcdCluster>, ControllerError> {
+) -> Result<Option<EtcdCluster>> {
     let token = unique_id("boot");
     let expired = Intent {
         step: token.clone(),

@@ -1,6 +1,6 @@
 //! Rolls out settings, pods, versions and keepers.
 
-use etcd_operator_api::member::{EtcdMemberSpec, RestartSpec, RollOut, Seat};
+use etcd_operator_api::member::{EtcdMemberSpec, OrderSpec, RestartSpec, RollOut, Seat};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_plan::rollout::pod::PodRollOut;
 use etcd_operator_plan::rollout::preparation::{self, Requests, SnapshotSource};
@@ -12,9 +12,9 @@ use crate::cluster::desired;
 use crate::cluster::observe::rollout::{self, PodRequest, SeatPod};
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::{ClusterState, Connections, Listed};
+use crate::state::{Connections, Lifecycle, Listed};
 
 /// Edits a seat's pod in the planner's form.
 fn edit_pod<T>(seat: &mut Seat, edit: impl FnOnce(&mut SeatPod) -> T) -> T {
@@ -29,29 +29,24 @@ fn edit_pod<T>(seat: &mut Seat, edit: impl FnOnce(&mut SeatPod) -> T) -> T {
 }
 
 /// Returns whether anything has changed.
-pub(crate) async fn reset_settings(
-    context: &Context,
-    view: &View,
-) -> Result<bool, ControllerError> {
+pub(crate) async fn reset_settings(context: &Context, view: &View) -> Result<bool> {
     let (wanted, mut is_changed) = (desired::settings(view), false);
     for member in view.seats() {
         if rollout::settings(member, &KeeperBinary::Unknown).needs_reset(&wanted) {
-            is_changed |= members::update_order(context, member, |order| {
-                order.settings = Some(wanted.clone())
-            })
-            .await?;
+            let reset = |order: &mut OrderSpec| order.settings = Some(wanted.clone());
+            is_changed |= members::update_order(context, member, reset).await?;
         }
     }
     Ok(is_changed)
 }
 
 /// Returns whether anything has changed.
-pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool, ControllerError> {
+pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool> {
     let wanted = desired::pod(view);
     let is_over = rollout::rolled_back(view).is_some() || rollout::is_rolled_out(view);
     let mut is_changed = false;
     for member in view.seats() {
-        let Some(report) = rollout::pod_report(member) else { continue };
+        let Some(report) = rollout::pod_report(view, member) else { continue };
         let health = rollout::health(view, member);
         let edit = |seat: &mut Seat| {
             edit_pod(seat, |order| {
@@ -69,7 +64,7 @@ pub(crate) async fn sync_pods(context: &Context, view: &View) -> Result<bool, Co
 }
 
 /// Requests the image checks and the snapshot that are missing.
-pub(super) async fn prepare(context: &Context, view: &View, state: &ClusterState) -> StepResult {
+pub(super) async fn prepare(context: &Context, view: &View, state: &Lifecycle) -> StepResult {
     let (image, versions) = (desired::pod(view).image, rollout::versions(view));
     let change = rollout::image_change(view, state, &image, &versions);
     let needs_snapshot = change.needs_snapshot() && change.snapshot.is_none();
@@ -78,10 +73,7 @@ pub(super) async fn prepare(context: &Context, view: &View, state: &ClusterState
         .map(|member| SnapshotSource {
             node: member.node(),
             is_agent_fresh: member.is_fresh(),
-            is_leader: member
-                .member_id()
-                .and_then(|id| view.by_id(id))
-                .is_some_and(Listed::is_leader),
+            is_leader: view.by_member_id(member).is_some_and(Listed::is_leader),
         })
         .collect();
     for member in view.seats() {
@@ -114,16 +106,14 @@ pub(super) async fn start(
     let overruled = restart == Restart::Overruled;
     let member = view.require(node)?;
     let (settings, pod, report) =
-        (desired::settings(view), desired::pod(view), rollout::pod_report(member));
+        (desired::settings(view), desired::pod(view), rollout::pod_report(view, member));
     let restart = RestartSpec { id: Request::Restart.id(view.now), overruled };
     let request = PodRequest { id: Request::Pod.id(view.now), overruled };
     let edit = |spec: &mut EtcdMemberSpec| {
         // The nonce shows whether the agent is there to deliver the order.
         spec.nonce.clone_from(&restart.id);
         let Some(seat) = &mut spec.seat else { return };
-        if view.is_kubeadm()
-            || !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone()))
-        {
+        if !edit_pod(seat, |order| order.start(report.as_ref(), &pod, request.clone())) {
             seat.order.restart = Some(restart.clone());
         }
         seat.order.settings = Some(settings.clone());
@@ -136,7 +126,7 @@ pub(super) async fn start(
 /// The pod stays, and the settings take effect at etcd's next start.
 pub(super) async fn cancel(context: &Context, view: &View, node: &NodeName) -> StepResult {
     let member = view.require(node)?;
-    let report = rollout::pod_report(member);
+    let report = rollout::pod_report(view, member);
     let edit = |seat: &mut Seat| {
         seat.order.sequence += i64::from(seat.order.restart.take().is_some());
         edit_pod(seat, |order| order.cancel(report.as_ref()));
@@ -177,8 +167,8 @@ pub(super) async fn upgrade_keeper(context: &Context, view: &View, node: &NodeNa
     request_keeper(context, view, node, context.args.binary.as_ref()).await
 }
 
-/// Requests the running binary. An empty field is how an administrator permits a failed upgrade to
-/// be retried.
+/// Requests the running binary instead of clearing the field, because an administrator clears it to
+/// retry a failed upgrade.
 pub(super) async fn cancel_keeper_upgrade(
     context: &Context,
     view: &View,

@@ -10,9 +10,9 @@ use super::kubeadm;
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::ControllerError;
+use crate::error::Result;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::ClusterState;
+use crate::state::Membership;
 
 pub(super) async fn assign(context: &Context, view: &View, nodes: &[NodeName]) -> StepResult {
     let nonce = Request::Seat.id(view.now);
@@ -21,17 +21,13 @@ pub(super) async fn assign(context: &Context, view: &View, nodes: &[NodeName]) -
         let (Some(member), Some(ip)) = (view.member_of(name), view.member_ip(name)) else {
             continue;
         };
+        let generations = view.listed().iter().filter_map(|it| generation_in(&it.name, name));
         let history = History {
-            is_standalone: view.is_standalone(),
+            may_have_predecessor: view.mode.is_deletable,
             lineage: view.status.lineage,
             generation: member.spec.generation,
             sequence: member.order().map_or(0, |order| order.sequence),
-            listed_generation: view
-                .listed()
-                .iter()
-                .filter_map(|listed| generation_in(&listed.name, name))
-                .max()
-                .unwrap_or(0),
+            listed_generation: generations.max().unwrap_or(0),
             known: member.known_order(),
         };
         let (generation, version) = (history.next_generation(), history.next_order());
@@ -76,7 +72,7 @@ pub(super) async fn start(
 pub(super) fn assign_id(view: &View, order: &mut OrderSpec, id: MemberId) {
     let others = view.listed().iter().filter(|listed| listed.id != id);
     order.run = RunSpec::Run;
-    order.cluster_id = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
+    order.cluster_id = view.cluster_id();
     order.member_id = Some(id.to_string());
     order.peers = others.flat_map(|listed| listed.client_urls.clone()).collect();
     // A cluster is never bootstrapped twice.
@@ -86,7 +82,7 @@ pub(super) fn assign_id(view: &View, order: &mut OrderSpec, id: MemberId) {
 pub(super) async fn unseat(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     node: &NodeName,
 ) -> StepResult {
     let mut member = view.require_seat(node)?.0.clone();
@@ -94,12 +90,12 @@ pub(super) async fn unseat(
         seats: view.seats().len(),
         size: usize::try_from(view.cluster.spec.size).unwrap_or(0),
         is_pivoting: view.is_pivoting(),
-        unprepared_for: state.membership.unprepared_for(node, view.now),
+        unprepared_for: state.unprepared_for(node, view.now),
     };
     if facts.is_eviction(context.args.learner_timeout) {
         member = record_eviction(context, view, &member).await?;
     }
-    if state.membership.corrupt.is_some_and(|id| member.member_id() == Some(id)) {
+    if state.corrupt.is_some_and(|id| member.member_id() == Some(id)) {
         member = kubeadm::mark_replaced(context, &member).await?;
     }
     release(context, &member, member.spec.lineage).await?;
@@ -108,19 +104,14 @@ pub(super) async fn unseat(
 
 /// The seat stays in the spec with an order to stop, so that the keeper does not wait for ever. The
 /// member's data is archived, so that it can neither run nor be in the way again.
-pub(super) async fn release(
-    context: &Context,
-    member: &EtcdMember,
-    lineage: i64,
-) -> Result<bool, ControllerError> {
+pub(super) async fn release(context: &Context, member: &EtcdMember, lineage: i64) -> Result<bool> {
     let archive = unique_id("archive");
     // A node on which `recover retire` was run ignores orders of a lower lineage.
     let lineage = lineage.max(member.known_order().lineage);
     let edit = |spec: &mut EtcdMemberSpec| {
         (spec.role, spec.lineage) = (Role::Candidate, lineage);
+        let is_ours = !kubeadm::keeps_data(spec);
         let Some(seat) = &mut spec.seat else { return };
-        // The data of a member that kubeadm has removed, or that it runs again, is kubeadm's.
-        let is_ours = spec.kubeadm.as_ref().is_none_or(|it| it.replaces == seat.order.member_id);
         seat.order.archive = (is_ours && seat.order.member_id.is_some()).then(|| archive.clone());
         seat.order.sequence += 1;
         seat.order.run = RunSpec::Stop;
@@ -134,7 +125,7 @@ pub(super) async fn record_eviction(
     context: &Context,
     view: &View,
     member: &EtcdMember,
-) -> Result<EtcdMember, ControllerError> {
+) -> Result<EtcdMember> {
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.evicted = Some(view.now.to_string());
         spec.evictions = spec.evictions.saturating_add(1);

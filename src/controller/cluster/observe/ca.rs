@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
-use etcd_operator_etcd::client::Tls;
 use etcd_operator_pki::{self as pki, Ca};
-use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::mode::{CaSource, Mode};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
@@ -14,7 +13,8 @@ use kube::ResourceExt as _;
 use super::{client_certificate, ownership};
 use crate::cluster::desired::ca_name;
 use crate::context::Context;
-use crate::error::{CaError, ControllerError, api_error};
+use crate::error::{CaError, Result, api_error};
+use crate::mode;
 use crate::objects::{self, MemberExt as _};
 use crate::state::{Connections, Credentials};
 
@@ -24,7 +24,7 @@ type CaState = Result<Arc<Ca>, Arc<CaError>>;
 /// The cluster whose CA is loaded.
 pub(super) struct Subject<'a> {
     pub(super) cluster: &'a EtcdCluster,
-    pub(super) kind: &'a Kind,
+    pub(super) mode: &'a Mode,
     pub(super) members: &'a [EtcdMember],
     pub(super) now: Timestamp,
 }
@@ -34,18 +34,17 @@ impl Subject<'_> {
         &self,
         context: &Context,
         connections: &mut Connections,
-    ) -> Result<CaState, ControllerError> {
-        if self.cluster.spec.kubeadm.is_some() {
-            let given = self.given_certificate(context, connections).await?;
-            let state = given
-                .unwrap_or_else(|| client_certificate::read(self.members, connections, self.now));
-            return Ok(Err(Arc::new(state)));
-        }
+    ) -> Result<CaState> {
         let name = self.secret_name();
-        let loaded = match self.kind {
-            Kind::Unclear { why } => Err(CaError::UnclearKind(why.clone())),
-            Kind::Standalone if name == DEFAULT_CA_SECRET => Err(CaError::OfDatastore(name)),
-            Kind::Datastore | Kind::Standalone => {
+        let loaded = match (&self.mode.refusal, self.mode.ca) {
+            (Some(why), _) => Err(CaError::UnclearKind(why.clone())),
+            (None, CaSource::Nodes) => {
+                Err(client_certificate::read(context, self.members, connections, self.now).await?)
+            }
+            (None, CaSource::Dedicated) if name == DEFAULT_CA_SECRET => {
+                Err(CaError::OfDatastore(name))
+            }
+            (None, CaSource::BootEtcd | CaSource::Dedicated) => {
                 match context.api::<Secret>().get_opt(&name).await {
                     Ok(Some(secret)) => {
                         self.load(secret, connections).and_then(|ca| self.check_unchanged(ca))
@@ -68,45 +67,25 @@ impl Subject<'_> {
         Ok(loaded.map_err(Arc::new))
     }
 
-    /// With an external CA, the Secret holds a client certificate of the administrator's.
-    async fn given_certificate(
-        &self,
-        context: &Context,
-        connections: &mut Connections,
-    ) -> Result<Option<CaError>, ControllerError> {
-        let secret = context.api::<Secret>().get_opt(DEFAULT_CA_SECRET).await;
-        let secret = secret.map_err(api_error("reading the client certificate's Secret"))?;
-        let credentials = secret.and_then(|secret| {
-            let file = |key: &str| Some(secret.data.as_ref()?.get(key)?.0.clone());
-            let tls = Tls { ca: file("ca.crt")?, cert: file("tls.crt")?, key: file("tls.key")? };
-            Some(Credentials { version: secret.resource_version()?, ca: None, tls })
-        });
-        let Some(credentials) = credentials else { return Ok(None) };
-        if connections.credentials().is_none_or(|known| known.version != credentials.version) {
-            connections.pending_key = None;
-            connections.set_credentials(credentials);
-        }
-        Ok(Some(CaError::OnNodes))
-    }
-
     fn secret_name(&self) -> String {
-        if *self.kind == Kind::Standalone && !ownership::is_ca_named(self.cluster) {
+        if self.mode.ca == CaSource::Dedicated && !ownership::is_ca_named(self.cluster) {
             return ca_name(&self.cluster.name_any());
         }
         self.cluster.spec.ca_secret().to_owned()
     }
 
     fn is_new(&self) -> bool {
-        *self.kind == Kind::Standalone && !ownership::has_started(self.cluster, self.members)
+        self.mode.ca == CaSource::Dedicated && !mode::has_started(self.cluster, self.members)
     }
 
     fn missing(&self, namespace: &str) -> CaError {
-        let whose = if *self.kind == Kind::Standalone { "the members'" } else { "boot etcd's" };
+        let whose =
+            if self.mode.ca == CaSource::Dedicated { "the members'" } else { "boot etcd's" };
         CaError::Missing { secret: self.secret_name(), namespace: namespace.to_owned(), whose }
     }
 
     fn forbidden(&self, detail: String) -> CaError {
-        let remedy = if *self.kind == Kind::Standalone {
+        let remedy = if self.mode.ca == CaSource::Dedicated {
             "kubectl apply -f deploy/standalone.yaml".to_owned()
         } else {
             format!(
@@ -150,12 +129,7 @@ impl Subject<'_> {
         let has_run = is_recorded || orders().any(|order| order.cluster_id.is_some());
         let trusts_other = |member: &&EtcdMember| {
             let is_started = member.seated_order().is_some_and(|order| order.member_id.is_some());
-            is_started
-                && member
-                    .spec
-                    .certificates
-                    .as_ref()
-                    .is_some_and(|issued| !pki::is_same(&issued.ca, ca.pem()))
+            is_started && issuer(member).is_some_and(|issuer| !pki::is_same(issuer, ca.pem()))
         };
         match self.members.iter().find(trusts_other).filter(|_| has_run) {
             None => Ok(ca),
@@ -169,11 +143,7 @@ impl Subject<'_> {
     /// share one.
     fn check_unshared(&self, ca: Arc<Ca>, all: &[EtcdMember]) -> Result<Arc<Ca>, CaError> {
         let shares_it = |member: &&EtcdMember| {
-            let has_it = member
-                .spec
-                .certificates
-                .as_ref()
-                .is_some_and(|issued| pki::same_key(&issued.ca, ca.pem()));
+            let has_it = issuer(member).is_some_and(|issuer| pki::same_key(issuer, ca.pem()));
             has_it && member.spec.cluster_name != self.cluster.name_any()
         };
         match all.iter().find(shares_it) {
@@ -184,6 +154,11 @@ impl Subject<'_> {
             }),
         }
     }
+}
+
+/// The certificate of the CA that has signed a member's certificates.
+fn issuer(member: &EtcdMember) -> Option<&str> {
+    Some(&member.spec.certificates.as_ref()?.ca)
 }
 
 #[cfg(test)]
@@ -205,12 +180,8 @@ mod tests {
             let mut cluster = cluster(json!({}));
             cluster.status.get_or_insert_default().cluster_id = id.map(str::to_owned);
             let members = std::slice::from_ref(member);
-            let subject = Subject {
-                cluster: &cluster,
-                kind: &Kind::Datastore,
-                members,
-                now: Timestamp::EPOCH,
-            };
+            let subject =
+                Subject { cluster: &cluster, mode: &Mode::PIVOTED, members, now: Timestamp::EPOCH };
             subject.check_unchanged(ca_with(key)).map(drop).map_err(|error| error.to_string())
         };
         assert_eq!(check(Some("7"), &member, &key), Ok(()), "its certificate may be renewed");

@@ -6,7 +6,6 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_plan::lifecycle::ownership::Kind;
 use etcd_operator_plan::{Etcd, EtcdHealth, ListedMember, Unreachable};
 use etcd_operator_types::{ClusterId, url};
 use futures::future::join_all;
@@ -15,7 +14,7 @@ use kube::{Resource as _, ResourceExt as _};
 use crate::cluster::view::View;
 use crate::error::{CaError, ReadError};
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Connections, Health, Listed, READ_TIMEOUT, Reading};
+use crate::state::{Connections, Health, Listed, READ_TIMEOUT, Reading};
 
 /// A learner that is starting accepts connections long before it responds, and would delay every
 /// reconcile.
@@ -23,30 +22,26 @@ const STARTING_TIMEOUT: Duration = Duration::from_millis(200);
 /// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
 const PREFIXES: [&str; 2] = ["registry", "kubernetes.io"];
 
-/// Also notes each member's health. One counts as settled after it has responded for `settle`.
 pub(crate) async fn read(
     view: &View,
-    state: &mut ClusterState,
-    settle: Duration,
+    connections: &mut Connections,
+    health: &Health,
 ) -> Result<Reading, ReadError> {
     if let Some(error) = view.credentials_error() {
         return Err(ReadError::Ca(error.clone()));
     }
     // Another boot etcd may have started at the old one's endpoint.
-    let unrecorded = unrecorded_endpoints(view, &mut state.connections).await;
+    let unrecorded = unrecorded_endpoints(view, connections).await;
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
-    let list = state.connections.member_list(&endpoints, cluster_id(view)).await;
-    let mut list = list.inspect_err(|_| state.health.note_unknown())?;
-    if view.is_kubeadm() {
+    let mut list = connections.member_list(&endpoints, cluster_id(view)).await?;
+    if !view.mode.uses_node_addresses {
         list.members.iter_mut().for_each(keep_own_address);
     }
-    let reading = statuses(list, state).await;
-    state.health.note(&reading, view.now, settle);
-    Ok(reading)
+    Ok(statuses(list, connections, health).await)
 }
 
-/// An adopted member may also advertise a host name, which no order accepts, or loopback, where a
-/// relay would find itself.
+/// Drops the other client URLs of an adopted member. An order accepts no host name, and at a
+/// loopback address a relay would connect to itself.
 fn keep_own_address(member: &mut Member) {
     let ip = |url: &String| url::strict_address(url).map(|address| address.ip());
     let own = Vec::from_iter(member.peer_urls.iter().filter_map(ip));
@@ -58,19 +53,20 @@ fn keep_own_address(member: &mut Member) {
 
 /// The only cluster whose responses count. A standalone cluster's ID is known before its bootstrap.
 fn cluster_id(view: &View) -> Option<ClusterId> {
-    let ordered = view.members.iter().find_map(|member| member.seated_order()?.cluster_id.as_ref());
+    let ordered = view.orders().find_map(|order| order.cluster_id.as_ref());
     let planned = ordered.or(view.status.founding.as_ref().map(|first| &first.cluster_id));
-    view.status.cluster_id.as_ref().or(planned.filter(|_| view.is_standalone()))?.parse().ok()
+    view.status.cluster_id.as_ref().or(planned.filter(|_| view.mode.bootstraps))?.parse().ok()
 }
 
-async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterState) -> Reading {
+async fn statuses(list: Members, connections: &mut Connections, health: &Health) -> Reading {
+    let Members { cluster_id, members } = list;
     let mut calls = Vec::new();
     for member in members {
         let client = match member.client_urls.first() {
-            Some(url) => state.connections.client(url).await.ok(),
+            Some(url) => connections.client(url).await.ok(),
             None => None,
         };
-        let is_starting = member.is_learner && state.health.is_starting(member.id, clock::now());
+        let is_starting = member.is_learner && health.is_starting(member.id, clock::now());
         let timeout = if is_starting { STARTING_TIMEOUT } else { READ_TIMEOUT };
         calls.push(async move {
             let status = match client {
@@ -89,8 +85,7 @@ async fn statuses(Members { cluster_id, members }: Members, state: &mut ClusterS
 /// Only an etcd that holds this very EtcdCluster counts.
 async fn unrecorded_endpoints(view: &View, connections: &mut Connections) -> Vec<String> {
     let mut found = Vec::new();
-    if view.kind != Kind::Datastore || view.status.cluster_id.is_some() || !view.seats().is_empty()
-    {
+    if !view.mode.serves_api || view.status.cluster_id.is_some() || !view.seats().is_empty() {
         return found;
     }
     let uid = view.cluster.uid().unwrap_or_default();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::member::{EtcdMember, KubeadmStatus, RestartSpec, Role};
-use etcd_operator_plan::{Backup, Custody, Goal, Kubeadm, KubeadmNode};
+use etcd_operator_plan::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
 use etcd_operator_types::{AdoptionPhase, KeeperReason, NodeName, Timestamp, names, url};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
@@ -13,10 +13,11 @@ use kube::ResourceExt as _;
 use crate::cluster::view::View;
 use crate::nodes;
 use crate::objects::{MemberExt as _, Request, backups};
-use crate::state::ClusterState;
+use crate::state::{Lifecycle, Reading};
 
-/// The age up to which a backup counts, and a failed one is reported.
+/// How old the backup before the adoption may be.
 const BACKUP_VALID: Duration = Duration::from_secs(3600);
+/// How long a failed backup is reported before it is retried.
 const BACKUP_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn goal(view: &View) -> Option<Goal> {
@@ -40,7 +41,7 @@ fn phase(view: &View) -> Option<AdoptionPhase> {
 
 /// Whether a check has passed since the spec last changed.
 pub(crate) fn was_checked(view: &View) -> bool {
-    goal(view) == Some(Goal::Check)
+    is_check_only(view)
         && phase(view) == Some(AdoptionPhase::Checked)
         && view.cluster.metadata.generation == Some(view.status.observed_generation)
 }
@@ -49,11 +50,21 @@ pub(crate) fn attempt(view: &View) -> u32 {
     view.cluster.spec.kubeadm.as_ref().map_or(0, |spec| spec.attempt)
 }
 
-pub(crate) fn is_cluster_api(view: &View) -> bool {
-    view.is_kubeadm() && view.nodes.iter().any(nodes::is_machine)
+/// Whether only the checks are wanted, which must leave nothing behind.
+pub(crate) fn is_check_only(view: &View) -> bool {
+    goal(view) == Some(Goal::Check)
 }
 
-pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> Option<Kubeadm> {
+/// Whether kubeadm's own pod runs the member, and so does not follow its order.
+pub(super) fn ignores_order(member: &EtcdMember) -> bool {
+    member.kubeadm_status().is_some_and(|status| !status.held)
+}
+
+pub(crate) fn is_cluster_api(view: &View) -> bool {
+    goal(view).is_some() && view.nodes.iter().any(nodes::is_machine)
+}
+
+pub(super) fn observed(view: &View, state: &Lifecycle, settle: Duration) -> Option<Kubeadm> {
     let seats = view.seats();
     let deleted = seats.iter().filter(|member| view.node(&member.spec.node_name).is_none());
     Some(Kubeadm {
@@ -65,15 +76,15 @@ pub(super) fn observed(view: &View, state: &ClusterState, settle: Duration) -> O
         nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
         deleted: deleted.map(|member| member.node()).collect(),
         backup: backup(view),
-        changed_at: state.lifecycle.kubeadm_change.map_or(view.now, |(_, at)| at),
+        changed_at: state.kubeadm_change.map_or(view.now, |(_, at)| at),
         requested_at: seats.into_iter().filter_map(requested_at).filter(|at| *at <= view.now).max(),
         settle,
     })
 }
 
-/// Notes when kubeadm last changed something. A new controller has not seen the time before it.
-pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
-    let Some(reading) = view.etcd.as_ref().ok().filter(|_| view.is_kubeadm()) else { return };
+/// A digest of what kubeadm changes: the members, the manifests, the kubelets and the cordons.
+pub(crate) fn digest(view: &View, reading: &Reading) -> Option<u64> {
+    goal(view)?;
     let mut hasher = DefaultHasher::new();
     reading.ids().hash(&mut hasher);
     for node in &view.nodes {
@@ -82,8 +93,7 @@ pub(super) fn note_changes(view: &View, state: &mut ClusterState) {
         (manifest.map(|it| &it.digest), info.map(|it| &it.kubelet_version)).hash(&mut hasher);
         nodes::is_cordoned(node).hash(&mut hasher);
     }
-    let (digest, last) = (hasher.finish(), &mut state.lifecycle.kubeadm_change);
-    *last = last.filter(|(known, _)| *known == digest).or(Some((digest, view.now)));
+    Some(hasher.finish())
 }
 
 fn of_node(view: &View, node: &Node) -> KubeadmNode {
@@ -97,9 +107,9 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
         name: NodeName(node.name_any()),
         peer_url: ip.map(|ip| url::https(ip, view.ports().peer)).unwrap_or_default(),
         image: member.and_then(|it| Some(it.manifest()?.image.clone())).unwrap_or_default(),
-        custody: member
+        state: member
             .zip(status)
-            .map_or(Custody::Unknown, |(member, status)| custody(member, status)),
+            .map_or(AdoptionState::Unknown, |(member, status)| state(member, status)),
         is_installed: status.is_some_and(|status| status.installed),
         findings: member.map(findings).unwrap_or_default(),
         failure: failure.filter(|_| is_of_this_attempt),
@@ -108,7 +118,7 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
     }
 }
 
-/// What the agent has found that no amount of waiting resolves.
+/// The problems that the agent reports, and that only an administrator can resolve.
 fn findings(member: &EtcdMember) -> Vec<String> {
     let (Some(all), Some(status)) = (&member.status, member.kubeadm_status()) else {
         return Vec::new();
@@ -126,29 +136,30 @@ fn findings(member: &EtcdMember) -> Vec<String> {
     findings
 }
 
-fn custody(member: &EtcdMember, status: &KubeadmStatus) -> Custody {
+fn state(member: &EtcdMember, status: &KubeadmStatus) -> AdoptionState {
     let Some(manifest) = status.manifest.as_ref().filter(|_| status.refusal.is_empty()) else {
-        return Custody::Unsupported { why: status.refusal.clone(), is_held: status.held };
+        return AdoptionState::Unsupported {
+            why: status.refusal.clone(),
+            is_run_by_keeper: status.held,
+        };
     };
     let (order, keeper) = (member.seated_order(), member.keeper());
     // A node without the operator's files has forgotten which requests it has carried out.
     let is_open = |request: Option<&RestartSpec>| {
-        status.installed
-            && request
-                .is_some_and(|it| keeper.is_none_or(|keeper| !keeper.consumed.contains(&it.id)))
+        status.installed && request.is_some_and(|request| !member.has_finished(&request.id))
     };
     let reason = keeper.and_then(|keeper| keeper.reason());
     if is_open(order.and_then(|it| it.release.as_ref())) || reason == Some(KeeperReason::Releasing)
     {
-        return Custody::Releasing;
+        return AdoptionState::Releasing;
     }
     match (status.held, manifest.stand_in) {
-        (true, true) if status.outdated => Custody::Outdated,
-        (true, true) => Custody::Adopted,
+        (true, true) if status.outdated => AdoptionState::Outdated,
+        (true, true) => AdoptionState::Adopted,
         (false, false) if !is_open(order.and_then(|order| order.adopt.as_ref())) => {
-            Custody::Kubeadm { missing: missing(member, status) }
+            AdoptionState::Kubeadm { missing: missing(member, status) }
         }
-        _ => Custody::Adopting,
+        _ => AdoptionState::Adopting,
     }
 }
 
@@ -215,7 +226,7 @@ pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
             view.cluster.annotations().get(names::REJOIN).and_then(|it| it.parse().ok());
         of_spec == Some(id) || annotated.is_some() && annotated == member.member_id()
     };
-    // `kubeadm reset` has been run on a node that has nothing of the operator's.
+    // If the operator's files are gone, `kubeadm reset` was run, and the node gets no member.
     let is_there = view.eligible_node(&member.spec.node_name).is_some()
         && member.kubeadm_status().is_some_and(|status| status.installed);
     member.spec.role == Role::Candidate
@@ -223,7 +234,7 @@ pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
         && member.order().is_some_and(|order| order.member_id.as_ref().is_none_or(is_marked))
 }
 
-/// The number of members that there are, and that are about to be replaced.
+/// The number of members, including those that were removed and are about to be replaced.
 pub(crate) fn size(view: &View) -> usize {
     let is_pending = |member: &&EtcdMember| is_replaced(view, member);
     view.seats().len() + view.members.iter().filter(is_pending).count()

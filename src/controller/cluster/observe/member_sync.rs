@@ -6,18 +6,16 @@ use etcd_operator_plan::rollout::pod::{Candidate, WaitingSeat};
 use etcd_operator_types::{NodeName, PivotPhase, url};
 use kube::ResourceExt as _;
 
-use super::pod_spec;
-use crate::cluster::desired;
 use crate::cluster::view::View;
+use crate::cluster::{desired, validate};
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Listed};
+use crate::state::{Listed, Membership};
 
 /// `holder` is this controller's name.
-pub(crate) fn cluster<'a>(view: &'a View, state: &ClusterState, holder: &str) -> Cluster<'a> {
+pub(crate) fn cluster<'a>(view: &'a View, state: &Membership, holder: &str) -> Cluster<'a> {
     let new_nodes = view.nodes.iter().filter(|node| view.member_of(&node.name_any()).is_none());
     Cluster {
-        is_standalone: view.is_standalone(),
-        is_kubeadm: view.is_kubeadm(),
+        mode: &view.mode,
         lineage: view.status.lineage,
         has_cluster_id: view.status.cluster_id.is_some(),
         has_foreign_intent: view.foreign_intent(holder).is_some(),
@@ -44,7 +42,7 @@ pub(super) fn listed(member: &Listed) -> member_sync::Listed<'_> {
     }
 }
 
-fn object<'a>(view: &View, state: &ClusterState, member: &'a EtcdMember) -> Object<'a> {
+fn object<'a>(view: &View, state: &Membership, member: &'a EtcdMember) -> Object<'a> {
     let (spec, node) = (&member.spec, view.node(&member.spec.node_name));
     Object {
         node: &spec.node_name,
@@ -71,32 +69,26 @@ fn object<'a>(view: &View, state: &ClusterState, member: &'a EtcdMember) -> Obje
 
 fn order<'a>(
     view: &View,
-    state: &ClusterState,
+    state: &Membership,
     member: &EtcdMember,
     spec: &'a OrderSpec,
 ) -> Order<'a> {
-    let responding = view.etcd.as_ref().ok().map(|reading| reading.cluster_id.to_string());
-    let is_finished =
-        |drain: &String| member.keeper().is_some_and(|keeper| keeper.consumed.contains(drain));
     let is_waiting = spec.run == RunSpec::Wait;
+    let may_try_pod = is_waiting && view.mode.owns_pod && validate::pod_error(view).is_none();
+    let pod = member.spec.seat.as_ref().map(|seat| &seat.pod);
+    let waiting = || WaitingSeat {
+        unprepared_for: state.unprepared_for(&member.node(), view.now),
+        has_pod_of_spec: pod == Some(&desired::new_pod(view, Candidate::OfSpec)),
+    };
     Order {
         sequence: spec.sequence,
         ip: url::address(&spec.peer_url).map(|address| address.ip()),
         is_waiting,
         is_running: spec.run == RunSpec::Run,
-        is_of_other_cluster: spec.cluster_id.is_some() && spec.cluster_id != responding,
+        is_of_other_cluster: spec.cluster_id.is_some() && spec.cluster_id != view.cluster_id(),
         member: view.listed_member(member).map(|listed| listed.id),
         peers: &spec.peers,
-        has_open_drain: spec.drain.as_ref().is_some_and(|drain| !is_finished(drain)),
-        pod: (is_waiting && !view.is_kubeadm() && pod_spec::refusal(view).is_none()).then(|| {
-            WaitingSeat {
-                unprepared_for: state.membership.unprepared_for(&member.node(), view.now),
-                has_pod_of_spec: member
-                    .spec
-                    .seat
-                    .as_ref()
-                    .is_some_and(|seat| seat.pod == desired::new_pod(view, Candidate::OfSpec)),
-            }
-        }),
+        has_open_drain: spec.drain.as_ref().is_some_and(|drain| !member.has_finished(drain)),
+        pod: may_try_pod.then(waiting),
     }
 }

@@ -7,21 +7,22 @@ use etcd_operator_plan::lifecycle::preflight::{
     Agent, BootEtcd, BootProcess, BootStatus, Checks, ClusterFacts, EligibleNode,
 };
 use etcd_operator_plan::{HoldReason, Preflight};
-use etcd_operator_types::{EtcdVersion, Timestamp, names};
+use etcd_operator_types::{EtcdVersion, Timestamp};
 use k8s_openapi::api::core::v1::{Namespace, Node};
 use kube::{Api, ResourceExt as _};
 
-use super::{boot, member_sync, pod_spec, relays};
+use super::{boot, member_sync, relays};
+use crate::cluster::validate;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error, is_forbidden};
-use crate::nodes::ips;
+use crate::error::{Result, api_error, is_forbidden};
+use crate::nodes::{self, ips};
 use crate::objects::MemberExt as _;
 use crate::state::PreflightRun;
 
 pub(super) fn result(view: &View, run: Option<&PreflightRun>) -> Preflight {
     // Once a standalone cluster has seats, its own members occupy the ports that would be checked.
-    if view.status.has_passed_preflight() || view.is_standalone() && !view.seats().is_empty() {
+    if view.status.has_passed_preflight() || view.mode.bootstraps && !view.seats().is_empty() {
         return Preflight::Passed;
     }
     let agents =
@@ -70,13 +71,6 @@ pub(super) fn is_selected(cluster: &EtcdCluster, node: &Node) -> bool {
 }
 
 fn cluster(view: &View) -> ClusterFacts<'_> {
-    let selector: Vec<String> = view
-        .cluster
-        .spec
-        .node_selector()
-        .into_iter()
-        .map(|(key, value)| format!("{key}={value}"))
-        .collect();
     let eligible = |node: &Node| EligibleNode {
         name: node.name_any(),
         is_ready: !view.is_away(&node.name_any()),
@@ -90,19 +84,17 @@ fn cluster(view: &View) -> ClusterFacts<'_> {
         namespace: view.cluster.metadata.namespace.as_deref().unwrap_or_default(),
         size: usize::try_from(view.cluster.spec.size).unwrap_or(0),
         ca_error: view.ca.as_ref().err().map(ToString::to_string),
-        selector: selector.join(","),
+        selector: nodes::selector(&view.cluster),
         nodes: view.nodes.iter().map(eligible).collect(),
         without_address: without_address.map(|node| node.name_any()).collect(),
         pod_security: view.pod_security.as_deref(),
-        pod_error: pod_spec::refusal(view).map(|error| error.to_string()),
+        pod_error: validate::pod_error(view).map(|error| error.to_string()),
     }
 }
 
 fn boot_etcd(view: &View) -> BootEtcd<'_> {
-    let overruled =
-        view.cluster.annotations().get(names::OVERRULE).and_then(|reason| reason.parse().ok());
-    let is_harmless =
-        overruled == Some(HoldReason::ClientVersionMix) || relays::serving_all(view).is_some();
+    let is_harmless = view.overruled() == Some(HoldReason::ClientVersionMix)
+        || relays::serving_all(view).is_some();
     BootEtcd {
         members: view.listed().iter().map(member_sync::listed).collect(),
         status: view.listed().first().and_then(|member| member.status.as_ref()).map(|status| {
@@ -131,11 +123,9 @@ fn boot_process(view: &View) -> Option<BootProcess<'_>> {
 }
 
 /// The Pod Security level that the operator's namespace enforces.
-pub(super) async fn pod_security(context: &Context) -> Result<Option<String>, ControllerError> {
-    let namespace = match Api::<Namespace>::all(context.client.clone())
-        .get_opt(&context.args.namespace)
-        .await
-    {
+pub(super) async fn pod_security(context: &Context) -> Result<Option<String>> {
+    let namespaces = Api::<Namespace>::all(context.client.clone());
+    let namespace = match namespaces.get_opt(&context.args.namespace).await {
         // The other checks can still be made.
         Err(error) if is_forbidden(&error) => {
             tracing::debug!(%error, "skipping the check of the namespace's Pod Security level");

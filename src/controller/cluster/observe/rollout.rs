@@ -10,11 +10,10 @@ use etcd_operator_plan::rollout::version::{self, MemberVersion};
 use etcd_operator_plan::{Downgrade, KeeperBinary, Preparation, RunsWith};
 use etcd_operator_types::{EtcdVersion, KeeperPhase, MinorVersion, Timestamp};
 
-use super::pod_spec;
-use crate::cluster::desired;
 use crate::cluster::view::View;
+use crate::cluster::{desired, validate};
 use crate::objects::{MemberExt as _, Request};
-use crate::state::ClusterState;
+use crate::state::{Lifecycle, Listed};
 
 /// What identifies a request to replace a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,8 +42,7 @@ pub(crate) fn settings(member: &EtcdMember, binary: &KeeperBinary) -> MemberSett
 }
 
 fn open_restart(member: &EtcdMember) -> Option<&RestartSpec> {
-    let is_done = |id: &String| member.keeper().is_some_and(|keeper| keeper.consumed.contains(id));
-    member.order()?.restart.as_ref().filter(|restart| !is_done(&restart.id))
+    member.order()?.restart.as_ref().filter(|restart| !member.has_finished(&restart.id))
 }
 
 pub(crate) fn pod_order(seat: &Seat) -> SeatPod {
@@ -60,10 +58,9 @@ pub(crate) fn pod_order(seat: &Seat) -> SeatPod {
     }
 }
 
-/// A kubeadm node's pod follows its manifest, and not the seat.
-pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
-    member.spec.kubeadm.is_none().then_some(())?;
-    let (status, seat) = (member.pod_status()?, member.spec.seat.as_ref()?);
+/// Returns `None` if the pod does not follow the seat.
+pub(crate) fn pod_report(view: &View, member: &EtcdMember) -> Option<PodReport<Pod>> {
+    let (status, seat) = (member.pod_status()?, owned_seat(view, member)?);
     Some(PodReport {
         pod: status.pod.clone(),
         is_running: status.runs,
@@ -75,42 +72,40 @@ pub(crate) fn pod_report(member: &EtcdMember) -> Option<PodReport<Pod>> {
     })
 }
 
-pub(crate) fn pod_runs_with(member: &EtcdMember, wanted: &Pod) -> RunsWith {
-    let runs_with = |seat: &Seat| pod_order(seat).runs_with(pod_report(member).as_ref(), wanted);
-    let seat = member.spec.seat.as_ref().filter(|_| member.spec.kubeadm.is_none());
-    seat.map_or(RunsWith::Current, runs_with)
+fn owned_seat<'a>(view: &View, member: &'a EtcdMember) -> Option<&'a Seat> {
+    member.spec.seat.as_ref().filter(|_| view.mode.owns_pod)
+}
+
+pub(super) fn pod_runs_with(view: &View, member: &EtcdMember) -> RunsWith {
+    let Some(seat) = owned_seat(view, member) else { return RunsWith::Current };
+    pod_order(seat).runs_with(pod_report(view, member).as_ref(), &desired::pod(view))
 }
 
 /// Whether every member has the spec's pod.
 pub(crate) fn is_rolled_out(view: &View) -> bool {
-    let wanted = desired::pod(view);
-    view.seats().into_iter().all(|member| pod_runs_with(member, &wanted) == RunsWith::Current)
+    view.seats().into_iter().all(|member| pod_runs_with(view, member) == RunsWith::Current)
 }
 
 /// When the restart or the replacement that has not been carried out yet was requested.
-pub(super) fn restart_ordered_at(member: &EtcdMember) -> Option<Timestamp> {
+pub(super) fn restart_ordered_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
     let of_pod = || {
-        Request::Pod
-            .issued_at(&pod_order(member.spec.seat.as_ref()?).pending(&pod_report(member)?)?.id)
+        let order = pod_order(member.spec.seat.as_ref()?);
+        Request::Pod.issued_at(&order.pending(&pod_report(view, member)?)?.id)
     };
     open_restart(member).and_then(|restart| Request::Restart.issued_at(&restart.id)).or_else(of_pod)
 }
 
 /// When the pod whose manifest is in place was requested.
-pub(super) fn replaced_at(member: &EtcdMember) -> Option<Timestamp> {
-    Request::Pod.issued_at(&pod_order(member.spec.seat.as_ref()?).applied(&pod_report(member)?)?.id)
+pub(super) fn replaced_at(view: &View, member: &EtcdMember) -> Option<Timestamp> {
+    let order = pod_order(member.spec.seat.as_ref()?);
+    Request::Pod.issued_at(&order.applied(&pod_report(view, member)?)?.id)
 }
 
 pub(super) fn may_roll_back(view: &View, member: &EtcdMember) -> bool {
-    let minors = || {
-        let seat = member.spec.seat.as_ref()?;
-        let previous = seat.roll_out.as_ref()?.before.as_ref()?;
-        Some((
-            EtcdVersion::of_image(&previous.image)?.minor(),
-            EtcdVersion::of_image(&seat.pod.image)?.minor(),
-        ))
-    };
-    minors().is_some_and(|(previous, current)| {
+    let minor = |pod: &Pod| Some(EtcdVersion::of_image(&pod.image)?.minor());
+    let minors =
+        |seat: &Seat| minor(seat.roll_out.as_ref()?.before.as_ref()?).zip(minor(&seat.pod));
+    member.spec.seat.as_ref().and_then(minors).is_some_and(|(previous, current)| {
         let mut others = versions(view);
         others.retain(|other| Some(other.id) != member.member_id());
         version::may_roll_back(previous, current, &others)
@@ -135,7 +130,7 @@ pub(crate) fn health(view: &View, member: &EtcdMember) -> MemberHealth {
 }
 
 fn responds(view: &View, member: &EtcdMember) -> bool {
-    member.member_id().is_some_and(|id| view.status_of(id).is_some())
+    view.by_member_id(member).is_some_and(Listed::responds)
 }
 
 pub(crate) fn versions(view: &View) -> Vec<MemberVersion> {
@@ -154,7 +149,7 @@ pub(crate) fn wanted_minor(view: &View) -> Option<MinorVersion> {
 }
 
 pub(super) fn downgrade(view: &View) -> Downgrade {
-    let wanted = wanted_minor(view).filter(|_| !view.is_kubeadm());
+    let wanted = wanted_minor(view).filter(|_| view.mode.owns_pod);
     wanted.map_or(Downgrade::None, |wanted| version::downgrade(wanted, &versions(view)))
 }
 
@@ -174,7 +169,7 @@ pub(super) fn pod_conflict(view: &View) -> Option<String> {
         versions(view).into_iter().filter_map(|member| member.binary).chain(of_images).collect();
     // The kubelet could start the old pod from a copy of its manifest, and the rollout would hang.
     let duplicate = || view.seats().into_iter().find_map(duplicate_manifest);
-    let invalid = pod_spec::refusal(view).map(|error| error.to_string());
+    let invalid = validate::pod_error(view).map(|error| error.to_string());
     invalid
         .or_else(duplicate)
         .or_else(|| version::skew(&running, view.cluster.spec.plain_version()))
@@ -203,7 +198,7 @@ pub(crate) fn rolled_back(view: &View) -> Option<String> {
 
 pub(crate) fn image_change<'a>(
     view: &'a View,
-    state: &ClusterState,
+    state: &Lifecycle,
     image: &'a str,
     members: &'a [MemberVersion],
 ) -> ImageChange<'a> {
@@ -230,7 +225,7 @@ pub(crate) fn image_change<'a>(
         outdated: view.seats().into_iter().filter_map(outdated).collect(),
         members,
         snapshot: view.seats().into_iter().find_map(|member| snapshot_request(view, member)),
-        pending_since: state.lifecycle.preparing_since.unwrap_or(view.now),
+        pending_since: state.preparing_since.unwrap_or(view.now),
     }
 }
 
@@ -249,19 +244,9 @@ fn snapshot_request<'a>(view: &View, member: &'a EtcdMember) -> Option<SnapshotR
     })
 }
 
-pub(super) fn preparation(view: &View, state: &ClusterState) -> Preparation {
-    if view.is_kubeadm() {
+pub(crate) fn preparation(view: &View, state: &Lifecycle) -> Preparation {
+    if !view.mode.owns_pod {
         return Preparation::Ready;
     }
     image_change(view, state, &desired::pod(view).image, &versions(view)).preparation()
-}
-
-pub(super) fn note_preparation(view: &View, state: &mut ClusterState) {
-    state.lifecycle.preparing_since = match preparation(view, state) {
-        Preparation::Pending { since, .. } => Some(since),
-        Preparation::Ready
-        | Preparation::NotAsked
-        | Preparation::Unconverted
-        | Preparation::Failed { .. } => None,
-    };
 }

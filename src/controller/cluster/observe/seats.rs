@@ -1,13 +1,12 @@
 //! The nodes and the seats, as the planner's input.
 
-use std::time::Duration;
-
 use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
-use etcd_operator_plan::lifecycle::ownership::Kind;
+use etcd_operator_plan::mode::CaSource;
+
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
 use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_plan::{
-    self as plan, Address, AgentView, KeeperBinary, KeeperView, Progress, RunsWith, SeatSeen,
+    self as plan, Address, AgentView, KeeperBinary, KeeperView, RunsWith, SeatSeen, StallTimer,
 };
 use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timestamp, url};
 use k8s_openapi::api::core::v1::Node;
@@ -18,7 +17,7 @@ use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::nodes;
 use crate::objects::MemberExt as _;
-use crate::state::{ClusterState, Listed};
+use crate::state::{Health, Listed, Membership};
 
 pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     let name = node.name_any();
@@ -40,21 +39,22 @@ pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     }
 }
 
-/// A time in the future was written by a wrong clock.
+/// A time in the future is ignored, because a wrong clock has written it.
 pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestamp> {
     Timestamp::parse(member.spec.evicted.as_deref()?).filter(|at| *at <= now)
 }
 
 /// Whether a new member on this node could collide with another etcd.
 fn is_taken(view: &View, member: &EtcdMember) -> bool {
-    // The keeper must know that the previous member is gone, because the next one has its name.
+    // A replacement has the name of the removed member, so the keeper must know of the removal.
     let is_read = member.order().is_some_and(|it| it.sequence <= member.known_order().sequence);
-    if view.is_kubeadm() && !(kubeadm::is_replaced(view, member) && is_read) {
+    let may_get_seat = view.mode.places_members || kubeadm::is_replaced(view, member) && is_read;
+    if !may_get_seat {
         return true;
     }
     let (name, ip) = (&member.spec.node_name, view.member_ip(&member.spec.node_name));
     let may_have_etcd = !member.has_reported() || view.has_foreign_etcd(member);
-    if view.kind != Kind::Datastore && (ip.is_none() || may_have_etcd) {
+    if !view.mode.serves_api && (ip.is_none() || may_have_etcd) {
         return true;
     }
     let is_used = |url: String| {
@@ -70,33 +70,33 @@ fn is_taken(view: &View, member: &EtcdMember) -> bool {
     view.etcd.is_ok() && ip.is_none_or(|ip| is_used(url::https(ip, view.ports().peer)))
 }
 
-/// Notes which voters are down, and which seats' nodes are away.
-pub(super) fn note_absences(view: &View, state: &mut ClusterState, grace: Duration) {
-    let Ok(reading) = &view.etcd else { return };
-    let down = reading.members.iter().filter(|member| !member.is_learner && !member.is_healthy());
-    let down: Vec<MemberId> = down.map(|member| member.id).collect();
+pub(crate) fn down_voters(view: &View) -> Vec<MemberId> {
+    let down = view.listed().iter().filter(|member| !member.is_learner && !member.is_healthy());
+    down.map(|member| member.id).collect()
+}
+
+pub(crate) fn seen(view: &View) -> Vec<SeatSeen<NodeName>> {
     let seen = |seat: &EtcdMember| SeatSeen {
         node: seat.node(),
         is_away: view.is_away(&seat.spec.node_name),
         member: seat.member_id(),
     };
-    let seats: Vec<_> = view.seats().into_iter().map(seen).collect();
-    state.health.absences.note(view.now, grace, &down, &seats);
+    view.seats().into_iter().map(seen).collect()
 }
 
 pub(super) fn seat(
     view: &View,
-    state: &ClusterState,
+    health: &Health,
+    state: &Membership,
     member: &EtcdMember,
     own_binary: Option<&str>,
 ) -> plan::Seat {
-    let (node, order, health) = (member.node(), member.order(), &state.health);
+    let (node, order) = (member.node(), member.order());
     // An order for another lineage says nothing about the cluster that responds.
     let id = if view.etcd.is_ok() { view.ordered_id(member) } else { member.member_id() };
     let binary = keeper_binary(member, own_binary);
-    let progress = id
-        .and_then(|id| state.membership.learners.get(&id))
-        .or_else(|| state.membership.unprepared.get(&node));
+    let progress =
+        id.and_then(|id| state.learners.get(&id)).or_else(|| state.unprepared.get(&node));
     let settings = rollout::settings(member, &binary).runs_with(&desired::settings(view));
     plan::Seat {
         member_name: order.map(|order| order.member_name.clone()).unwrap_or_default(),
@@ -107,25 +107,25 @@ pub(super) fn seat(
         address: address(view, state, member),
         url_of: view.url_owner(member),
         ordered: id,
-        keeper: keeper(state, member),
-        runs_with: match member.kubeadm_status() {
-            // kubeadm's own pod does not follow the order.
-            Some(status) if !status.held => RunsWith::Current,
-            _ => settings.and(rollout::pod_runs_with(member, &desired::pod(view))),
+        keeper: keeper(view, state, member),
+        runs_with: if kubeadm::ignores_order(member) {
+            RunsWith::Current
+        } else {
+            settings.and(rollout::pod_runs_with(view, member))
         },
         binary,
-        restart_ordered_at: rollout::restart_ordered_at(member),
-        replaced_at: rollout::replaced_at(member),
+        restart_ordered_at: rollout::restart_ordered_at(view, member),
+        replaced_at: rollout::replaced_at(view, member),
         may_roll_back: rollout::may_roll_back(view, member),
         problem: member.problem(),
-        no_progress_since: progress.map(Progress::since),
+        no_progress_since: progress.map(StallTimer::since),
         down_since: id.and_then(|id| health.absences.down_since(id)),
         unsettled_since: id.and_then(|id| health.unsettled_since(id)),
         // The status cannot tell this, because it misses an outage in which no controller ran.
         up_since: id.filter(|_| view.is_healthy(member)).and_then(|id| health.responding_since(id)),
         away_since: health.absences.away_since(&node),
         is_leaving: view.is_leaving(node.as_str()),
-        failed_drains: id.map_or(0, |id| state.membership.failed_drains.count(id, view.now)),
+        failed_drains: id.map_or(0, |id| state.failed_drains.count(id, view.now)),
         node,
     }
 }
@@ -137,10 +137,10 @@ pub(crate) fn listed_url<'a>(view: &'a View, member: &EtcdMember) -> Option<&'a 
     view.ordered_member(member)?.peer_urls.iter().min_by_key(|url| *url != ordered)
 }
 
-pub(crate) fn address(view: &View, state: &ClusterState, member: &EtcdMember) -> Address {
+pub(crate) fn address(view: &View, state: &Membership, member: &EtcdMember) -> Address {
     let judge = || {
         let (ordered, node) = (&member.order()?.peer_url, view.node(&member.spec.node_name)?);
-        let is_answered = state.membership.address_loss.is_answered(&member.node(), member.nonce());
+        let is_answered = state.address_loss.is_answered(&member.node(), member.nonce());
         let facts = AddressFacts {
             ordered: url::address(ordered)?,
             listing: match listed_url(view, member) {
@@ -181,7 +181,7 @@ fn refusal(member: &EtcdMember) -> Option<KeeperReason> {
     member.keeper().filter(|keeper| keeper.phase() == Some(KeeperPhase::Refused))?.reason()
 }
 
-pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
+pub(super) fn keeper(view: &View, state: &Membership, member: &EtcdMember) -> KeeperView {
     let known = member.known_order();
     let is_running = member.order().is_some_and(|order| order.run == RunSpec::Run);
     // Only `recover retire` raises a node's lineage without an order.
@@ -193,12 +193,11 @@ pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
             message: message.into(),
         };
     }
-    if let Some(why) = unprepared(state, member) {
+    if let Some(why) = unprepared(view, state, member) {
         return KeeperView::NotPrepared { why };
     }
     let KeeperStatus { reason, message, .. } = member.keeper().cloned().unwrap_or_default();
-    let is_confirmed =
-        member.member_id().is_some_and(|id| state.membership.data_loss.was_answered(&id));
+    let is_confirmed = member.member_id().is_some_and(|id| state.data_loss.was_answered(&id));
     match member.keeper_phase() {
         Some(KeeperPhase::Running) => KeeperView::Running,
         Some(KeeperPhase::Refused) if is_confirmed || !reports_loss(member) => {
@@ -212,19 +211,19 @@ pub(super) fn keeper(state: &ClusterState, member: &EtcdMember) -> KeeperView {
 }
 
 /// What is missing before the keeper's report can be used.
-fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
+fn unprepared(view: &View, state: &Membership, member: &EtcdMember) -> Option<String> {
     // A loss of data counts whatever else is wrong on the node.
     if let Some(problem) =
         member.problem().filter(|_| !refusal(member).is_some_and(plan::is_data_lost))
     {
         return Some(problem);
     }
-    if let Some(why) = state.lifecycle.unsigned.get(&member.name_any()) {
+    if let Some(why) = state.unsigned.get(&member.name_any()) {
         return Some(format!("its certificate requests cannot be signed: {why}"));
     }
     let is_running = member.keeper_phase() == Some(KeeperPhase::Running);
     let why = match (member.keeper(), &member.spec.seat) {
-        _ if member.spec.certificates.is_none() && member.spec.kubeadm.is_none() => {
+        _ if member.spec.certificates.is_none() && view.mode.ca != CaSource::Nodes => {
             "its certificates are not signed yet: the agent has not sent its requests"
         }
         (None, _) => {
@@ -244,7 +243,7 @@ fn unprepared(state: &ClusterState, member: &EtcdMember) -> Option<String> {
             // The spec may have changed since the seat was made, and a running pod may be about to
             // be replaced.
             let wanted = seat.pod.image.rsplit_once(":v").map_or("", |(_, version)| version);
-            return (version != wanted && !is_running && member.spec.kubeadm.is_none())
+            return (version != wanted && !is_running && view.mode.owns_pod)
                 .then(|| format!("its image contains etcd {version}, not {wanted}"));
         }
     };
@@ -262,7 +261,7 @@ fn keeper_binary(member: &EtcdMember, own: Option<&str>) -> KeeperBinary {
     if let Some(upgrade) = keeper.and_then(|keeper| keeper.hand_over.as_ref()) {
         match upgrade.step {
             KeeperHandOverStep::Begun | KeeperHandOverStep::Proving => {
-                return KeeperBinary::HandingOver;
+                return KeeperBinary::Upgrading;
             }
             KeeperHandOverStep::Refused if upgrade.to == own => {
                 return KeeperBinary::Refused { message: upgrade.message.clone() };

@@ -1,24 +1,24 @@
 //! The gauges of a reconcile.
 
 use etcd_operator_api::EtcdClusterStatus;
-use etcd_operator_api::member::Role;
+use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_pki as pki;
-use etcd_operator_plan::{Etcd, Observed, Plan, Tolerance};
+use etcd_operator_plan::{Etcd, Observed, Tolerance};
 
 use crate::cluster::view::View;
 use crate::metrics::{self as gauge, Gauge, Sample, seconds_of};
-use crate::state::{ClusterState, Health, Listed};
+use crate::state::{Health, Listed, Reported};
 
 pub(super) fn samples(
     view: &View,
-    state: &mut ClusterState,
+    health: &Health,
+    reported: &Reported,
     observed: &Observed,
-    plan: &Plan,
     status: &EtcdClusterStatus,
 ) -> Vec<Sample> {
     let mut all = vec![sample(&gauge::SIZE_WANTED, vec![], f64::from(observed.spec.size))];
     for member in view.listed() {
-        all.extend(of_member(member, &state.health, observed, status));
+        all.extend(of_member(member, health, observed, status));
     }
     if let Etcd::Known { members, .. } = &observed.etcd {
         let tolerance = i32::try_from(Tolerance::of(members).0).unwrap_or(i32::MAX);
@@ -38,17 +38,10 @@ pub(super) fn samples(
         };
         all.push(sample(&gauge::CONDITION, vec![("type", condition.type_.clone())], value));
     }
-    let previous = state.reported.hold.take();
-    if let Plan::Hold { reason, .. } = plan {
-        let since =
-            previous.filter(|(before, _)| before == reason).map_or(view.now, |(_, since)| since);
-        state.reported.hold = Some((*reason, since));
-        all.push(sample(&gauge::HOLD, vec![("reason", reason.to_string())], 1.0));
-        all.push(sample(
-            &gauge::HOLD_SINCE,
-            vec![("reason", reason.to_string())],
-            seconds_of(since),
-        ));
+    if let Some((reason, since)) = reported.hold {
+        let labels = vec![("reason", reason.to_string())];
+        all.push(sample(&gauge::HOLD, labels.clone(), 1.0));
+        all.push(sample(&gauge::HOLD_SINCE, labels, seconds_of(since)));
     }
     all.extend(of_nodes(view));
     all
@@ -66,12 +59,8 @@ fn of_member(
     status: &EtcdClusterStatus,
 ) -> Vec<Sample> {
     let id = member.id.to_string();
-    let node = status
-        .member_states
-        .iter()
-        .find(|state| state.id == id)
-        .map(|state| state.node.clone())
-        .unwrap_or_default();
+    let state = status.member_states.iter().find(|state| state.id == id);
+    let node = state.map(|state| state.node.clone()).unwrap_or_default();
     let labels = vec![("member", member.name.clone()), ("id", id), ("node", node)];
     let role = ("role", if member.is_learner { "learner" } else { "voter" }.to_owned());
     let mut all = vec![sample(
@@ -105,21 +94,11 @@ fn of_nodes(view: &View) -> Vec<Sample> {
             all.push(sample(&gauge::CERTIFICATE, labels, seconds_of(expiry)));
         }
     }
-    for member in view
-        .members
-        .iter()
-        .filter(|member| member.spec.role != Role::Boot && !member.spec.node_gone)
-    {
-        let gib = member
-            .status
-            .as_ref()
-            .and_then(|status| u32::try_from(status.leftover_gib).ok())
-            .unwrap_or(0);
-        all.push(sample(
-            &gauge::LEFTOVER,
-            vec![("node", member.spec.node_name.clone())],
-            f64::from(gib) * f64::from(1_u32 << 30),
-        ));
+    let is_present = |it: &&EtcdMember| it.spec.role != Role::Boot && !it.spec.node_gone;
+    for member in view.members.iter().filter(is_present) {
+        let gib = member.status.as_ref().and_then(|status| u32::try_from(status.leftover_gib).ok());
+        let bytes = f64::from(gib.unwrap_or(0)) * f64::from(1_u32 << 30);
+        all.push(sample(&gauge::LEFTOVER, vec![("node", member.spec.node_name.clone())], bytes));
     }
     all
 }

@@ -1,9 +1,11 @@
 //! What the status says about the adoption of a kubeadm cluster's etcd.
 
 use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus};
-use etcd_operator_plan::{Custody, KubeadmNode, Observed, Plan, kubeadm};
+use etcd_operator_api::condition::{ConditionReason, ConditionType};
+use etcd_operator_plan::{AdoptionState, KubeadmNode, Observed, Plan, kubeadm};
 use etcd_operator_types::AdoptionPhase;
 
+use super::conditions::Conditions;
 use crate::cluster::observe;
 use crate::cluster::view::View;
 
@@ -16,11 +18,11 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     let is_early =
         matches!(phase, AdoptionPhase::Checking | AdoptionPhase::Checked | AdoptionPhase::Adopting);
     let backup = observe::kubeadm::recent_backup(view).filter(|_| is_early);
-    // The rehearsal's measurements leave with the check's pods.
+    // Keep the previous estimate after a check, because the pods that measured it are removed.
     let has_estimate = is_known && !observe::kubeadm::was_checked(view);
     let node = |node: &KubeadmNode| AdoptedNode {
         name: node.name.to_string(),
-        state: state(&node.custody).to_owned(),
+        state: state(&node.state).to_owned(),
         image: node.image.clone(),
     };
     Some(AdoptionStatus {
@@ -32,15 +34,15 @@ pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<Ad
     })
 }
 
-fn state(custody: &Custody) -> &'static str {
-    match custody {
-        Custody::Unknown => "Unknown",
-        Custody::Unsupported { .. } => "Unsupported",
-        Custody::Kubeadm { .. } => "Kubeadm",
-        Custody::Adopting => "Adopting",
-        Custody::Adopted => "Adopted",
-        Custody::Outdated => "Outdated",
-        Custody::Releasing => "Releasing",
+fn state(state: &AdoptionState) -> &'static str {
+    match state {
+        AdoptionState::Unknown => "Unknown",
+        AdoptionState::Unsupported { .. } => "Unsupported",
+        AdoptionState::Kubeadm { .. } => "Kubeadm",
+        AdoptionState::Adopting => "Adopting",
+        AdoptionState::Adopted => "Adopted",
+        AdoptionState::Outdated => "Outdated",
+        AdoptionState::Releasing => "Releasing",
     }
 }
 
@@ -53,24 +55,36 @@ pub(super) fn nodes(
     nodes.filter_map(|node| Some(format!("{}: {}", node.name, describe(node)?))).collect()
 }
 
-/// kubeadm reports an upgrade as soon as it has written the manifest.
-pub(super) fn pending_rollout(node: &KubeadmNode) -> Option<String> {
-    (node.custody == Custody::Outdated)
+/// kubeadm reports an upgrade as soon as it has written the manifest, so this condition tells when
+/// the members run it.
+pub(super) fn record_condition(observed: &Observed, conditions: &mut Conditions<'_>) {
+    if observed.kubeadm.is_some() {
+        let pending = nodes(observed, pending_rollout);
+        conditions.unless(
+            ConditionType::ManifestsApplied,
+            &pending,
+            ConditionReason::RolloutPending,
+        );
+    }
+}
+
+fn pending_rollout(node: &KubeadmNode) -> Option<String> {
+    (node.state == AdoptionState::Outdated)
         .then(|| format!("the member does not run its changed manifest ({}) yet", node.image))
 }
 
 pub(super) fn silent(node: &KubeadmNode) -> Option<String> {
-    (node.custody == Custody::Unknown).then(|| "it has not reported on etcd.yaml".into())
+    (node.state == AdoptionState::Unknown).then(|| "it has not reported on etcd.yaml".into())
 }
 
 pub(super) fn unprepared(node: &KubeadmNode) -> Option<String> {
-    if let Custody::Kubeadm { missing } = &node.custody { missing.clone() } else { None }
+    if let AdoptionState::Kubeadm { missing } = &node.state { missing.clone() } else { None }
 }
 
 pub(super) fn in_transition(node: &KubeadmNode) -> Option<String> {
-    match node.custody {
-        Custody::Adopting => Some("taking over from kubeadm's pod".into()),
-        Custody::Releasing => Some("starting kubeadm's pod".into()),
+    match node.state {
+        AdoptionState::Adopting => Some("taking over from kubeadm's pod".into()),
+        AdoptionState::Releasing => Some("starting kubeadm's pod".into()),
         _ => None,
     }
 }

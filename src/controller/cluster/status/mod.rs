@@ -28,7 +28,7 @@ use self::conditions::Conditions;
 use super::observe::{ownership, relays};
 use super::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
+use crate::error::{Result, api_error};
 use crate::objects::{MemberExt as _, clusters};
 use crate::state::{ClusterState, PivotAttempt, Reported};
 
@@ -39,8 +39,9 @@ pub(super) async fn report(
     state: &mut ClusterState,
     observed: &Observed,
     decision: &Decision,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     log_clients(observed, &decision.plan, &mut state.reported);
+    state.reported.note_hold(&decision.plan, view.now);
     let status = compute(context, view, state, observed, decision);
     if status.pivot.as_ref().and_then(PivotStatus::phase) == Some(PivotPhase::Aborted) {
         state.pivot.attempt = PivotAttempt::default();
@@ -56,10 +57,11 @@ pub(super) async fn report_during_alarm(
     observed: &Observed,
     decision: &Decision,
 ) {
+    state.reported.note_hold(&decision.plan, view.now);
     let status = compute(context, view, state, observed, decision);
     if let Plan::Hold { reason, next_step } = &decision.plan {
         tracing::warn!(%reason, "{next_step}");
-    } else if !view.is_standalone() {
+    } else if view.mode.serves_api {
         return;
     }
     if let Err(error) = write(context, view, &mut state.reported, status, &decision.plan).await {
@@ -73,7 +75,7 @@ async fn write(
     reported: &mut Reported,
     status: EtcdClusterStatus,
     plan: &Plan,
-) -> Result<EtcdCluster, ControllerError> {
+) -> Result<EtcdCluster> {
     if view.cluster.status.as_ref() == Some(&status) {
         return Ok(view.cluster.clone());
     }
@@ -86,7 +88,7 @@ async fn write(
 fn compute(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    state: &ClusterState,
     observed: &Observed,
     decision: &Decision,
 ) -> EtcdClusterStatus {
@@ -94,7 +96,7 @@ fn compute(
     status.observed_generation = view.cluster.metadata.generation.unwrap_or(0);
     status.selector = format!("{CLUSTER_LABEL}={}", view.name());
     status.kubeadm = kubeadm::status(view, observed, &decision.plan);
-    if !view.is_kubeadm() {
+    if view.mode.owns_pod {
         status.target_version = view.cluster.spec.plain_version().to_owned();
     }
     (status.reason, status.message) = match &decision.plan {
@@ -114,20 +116,15 @@ fn compute(
         status.relay_endpoint = relays::serving_all(view).map(str::to_owned);
     }
     if view.boot_endpoint().is_some() {
-        record_pivot(
-            view,
-            &state.pivot.attempt,
-            observed,
-            decision,
-            status.pivot.get_or_insert_default(),
-        );
+        let pivot = status.pivot.get_or_insert_default();
+        record_pivot(view, &state.pivot.attempt, observed, decision, pivot);
     }
     if status.phase() != Some(ClusterPhase::Running) {
         status.phase = decision.phase.to_string();
     }
     status.intent = view.foreign_intent(&context.args.holder).cloned();
     conditions::record(view, observed, &decision.plan, context.args.binary.as_deref(), &mut status);
-    let samples = gauges::samples(view, state, observed, &decision.plan, &status);
+    let samples = gauges::samples(view, &state.health, &state.reported, observed, &status);
     context.args.metrics.set_cluster(&view.name(), Some(samples));
     status
 }
@@ -156,7 +153,7 @@ fn record_pivot(
     if let Plan::Do(Step::Evict { .. } | Step::RemoveMember { .. } | Step::Unseat { .. }) =
         decision.plan
     {
-        // The replacement has not been listening.
+        // The wait for the clients starts again once the replacement is listening.
         pivot.listening_since = None;
     } else if pivot.listening_since.is_none() {
         pivot.listening_since = attempt.listening_since.map(|since| since.to_string());
@@ -191,10 +188,7 @@ fn log_clients(observed: &Observed, plan: &Plan, reported: &mut Reported) {
 }
 
 /// Tells an EtcdCluster outside the operator's namespace, once, that it is not reconciled.
-pub(super) async fn reject_namespace(
-    context: &Context,
-    cluster: &EtcdCluster,
-) -> Result<(), ControllerError> {
+pub(super) async fn reject_namespace(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let (namespace, reason) =
         (cluster.namespace().unwrap_or_default(), ConditionReason::WrongNamespace);
     let mut status = cluster.status.clone().unwrap_or_default();

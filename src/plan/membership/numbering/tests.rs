@@ -5,14 +5,14 @@ use crate::tests::secs;
 fn no_generation_and_no_order_version_is_used_twice() {
     let version = |lineage, sequence| OrderVersion { lineage, sequence };
     let new = History {
-        is_standalone: false,
+        may_have_predecessor: false,
         lineage: 0,
         generation: 0,
         sequence: 0,
         listed_generation: 0,
         known: version(0, 7),
     };
-    let standalone = History { is_standalone: true, ..new };
+    let standalone = History { may_have_predecessor: true, ..new };
     for (history, generation, order) in [
         (new, 1, version(1, 1)),
         (History { generation: 2, sequence: 5, lineage: 3, ..new }, 3, version(3, 6)),
@@ -57,7 +57,7 @@ fn only_recent_releases_add_a_learner_beside_a_dead_voter() {
         [(4, 40, false), (5, 29, false), (5, 30, true), (6, 10, false), (6, 11, true), (7, 0, true)]
     {
         assert_eq!(
-            adds_beside_dead(&EtcdVersion::new(3, minor, patch)),
+            adds_while_voter_down(&EtcdVersion::new(3, minor, patch)),
             expected,
             "3.{minor}.{patch}"
         );

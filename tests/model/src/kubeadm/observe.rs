@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_keeper::kubeadm_table::Request;
 use etcd_operator_plan as plan;
-use etcd_operator_plan::{Custody, EtcdHealth, KeeperView, Observed};
+use etcd_operator_plan::{AdoptionState, EtcdHealth, KeeperView, Observed};
 use etcd_operator_types::{ClusterId, NodeName, Timestamp};
 
 use super::Cluster;
@@ -34,6 +34,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
     Observed {
         now: time(10_000_000),
         spec: plan::Spec::of_size(u32::try_from(seats.len()).unwrap_or_default()),
+        step_rules: etcd_operator_plan::Mode::ADOPTED.step_rules,
         kubeadm: Some(kubeadm(cluster)),
         nodes: nodes().map(|(index, _)| ready_node(index)).collect(),
         seats,
@@ -46,7 +47,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         learner_timeout: TIMEOUT,
         replace_after: TIMEOUT,
         roll_out_timeout: TIMEOUT,
-        adds_beside_dead: true,
+        adds_while_voter_down: true,
         roll_out_refused: None,
         rolled_back: None,
         roll_out: plan::Preparation::Ready,
@@ -65,7 +66,7 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
         name: name(index),
         peer_url: url(index),
         image: format!("{:?}", node.version()),
-        custody: custody(node),
+        state: state(node),
         is_installed: node.pod.is_some(),
         findings: Vec::new(),
         failure: node.has_failed.then(String::new),
@@ -86,16 +87,20 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
     }
 }
 
-fn custody(node: &Node) -> Custody {
+fn state(node: &Node) -> AdoptionState {
     match (node.manifest, node.holds, node.request) {
-        (Manifest::Absent, is_held, _) => Custody::Unsupported { why: String::new(), is_held },
-        (_, _, Request::Release) => Custody::Releasing,
-        (Manifest::StandIn(version), true, _) if node.pod == Some(version) => Custody::Adopted,
-        (Manifest::StandIn(_), true, _) => Custody::Outdated,
-        (Manifest::Stock(version), false, Request::None) => {
-            Custody::Kubeadm { missing: (node.pod != Some(version)).then(String::new) }
+        (Manifest::Absent, is_held, _) => {
+            AdoptionState::Unsupported { why: String::new(), is_run_by_keeper: is_held }
         }
-        _ => Custody::Adopting,
+        (_, _, Request::Release) => AdoptionState::Releasing,
+        (Manifest::StandIn(version), true, _) if node.pod == Some(version) => {
+            AdoptionState::Adopted
+        }
+        (Manifest::StandIn(_), true, _) => AdoptionState::Outdated,
+        (Manifest::Stock(version), false, Request::None) => {
+            AdoptionState::Kubeadm { missing: (node.pod != Some(version)).then(String::new) }
+        }
+        _ => AdoptionState::Adopting,
     }
 }
 

@@ -18,7 +18,7 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::ControllerError;
 use crate::objects::{MemberExt as _, Request, members};
-use crate::state::ClusterState;
+use crate::state::{Connections, Listed, Pivot, PivotAttempt};
 
 /// How often the API is asked whether boot etcd was signalled.
 const POLL: Duration = Duration::from_millis(200);
@@ -46,15 +46,12 @@ pub(super) async fn tombstone(context: &Context, view: &View) -> StepResult {
 pub(super) async fn count_clients(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    attempt: &mut PivotAttempt,
 ) -> StepResult {
-    let (listeners, attempt) = (clients::listeners(view), &mut state.pivot.attempt);
+    let listeners = clients::listeners(view);
     let Some(boot) = listeners.first() else { return Ok(Applied::Done) };
-    if view
-        .seats()
-        .into_iter()
-        .all(|member| member.member_id().is_some_and(|id| view.status_of(id).is_some()))
-    {
+    let responds = |member| view.by_member_id(member).is_some_and(Listed::responds);
+    if view.seats().into_iter().all(responds) {
         attempt.listening_since.get_or_insert(view.now);
     }
     let nonces = view.members.iter().map(|member| member.spec.nonce.as_str());
@@ -85,11 +82,12 @@ pub(super) async fn count_clients(
 pub(super) async fn remove(
     context: &Context,
     view: &View,
-    state: &mut ClusterState,
+    connections: &mut Connections,
+    pivot: &mut Pivot,
     id: MemberId,
     how: Removal,
 ) -> StepResult {
-    let leaving = Leaving::new(view, &mut state.connections, id).await?;
+    let leaving = Leaving::new(view, connections, id).await?;
     if view.is_stale() {
         return Ok(Applied::NotYet);
     }
@@ -108,14 +106,14 @@ pub(super) async fn remove(
         return Ok(Applied::NotYet);
     }
     shutdown.request(context, &drain).await?;
-    state.pivot.signalled_since = None;
+    pivot.signalled_since = None;
     let answer =
         clock::within(SIGNAL_TIMEOUT, signal(context, &shutdown, &drain.id, &leaving)).await;
     if answer == Some(Answer::Signalled) {
         return leaving.remove_drained().await;
     }
     tracing::warn!(responds, ?answer, "boot etcd was not signalled");
-    // A request that was answered stays, because it counts the attempts.
+    // Keep a request that was answered, because its ID holds the number of attempts.
     if answer.is_none() {
         shutdown.cancel(context).await?;
     }

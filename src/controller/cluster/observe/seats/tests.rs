@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use etcd_operator_api::member::Role;
 use etcd_operator_plan::membership::confirm::Nonce;
 use serde_json::json;
@@ -24,9 +26,12 @@ fn the_status_does_not_tell_for_how_long_a_member_has_been_up() {
     });
     view.status.member_states = vec![serde_json::from_value(recorded).unwrap()];
     let member = seated("etcd:v3.6.16", json!({}));
-    assert_eq!(seat(&view, &state, &member, None).up_since, None);
+    assert_eq!(seat(&view, &state.health, &state.membership, &member, None).up_since, None);
     state.health.note(view.reading().unwrap(), view.now, Duration::ZERO);
-    assert_eq!(seat(&view, &state, &member, None).up_since, Some(view.now));
+    assert_eq!(
+        seat(&view, &state.health, &state.membership, &member, None).up_since,
+        Some(view.now)
+    );
 }
 
 #[test]
@@ -40,8 +45,11 @@ fn a_loss_of_data_counts_once_the_agent_has_confirmed_it_for_that_member() {
         member.spec.nonce = "new".into();
         member
     };
-    let counts = |state: &ClusterState, reason| {
-        matches!(keeper(state, &refused(reason)), KeeperView::Refused { .. })
+    let counts = |state: &crate::state::ClusterState, reason| {
+        matches!(
+            keeper(&view(Vec::new()), &state.membership, &refused(reason)),
+            KeeperView::Refused { .. }
+        )
     };
     let mut state = state();
     assert!(counts(&state, "ArchiveFull"), "nothing is removed for this reason");
@@ -56,7 +64,7 @@ fn a_loss_of_data_counts_once_the_agent_has_confirmed_it_for_that_member() {
 
 #[test]
 fn a_keeper_is_outdated_only_where_its_agent_has_the_controllers_binary() {
-    use KeeperBinary::{Current, HandingOver, Outdated, Refused, Unknown};
+    use KeeperBinary::{Current, Outdated, Refused, Unknown, Upgrading};
     let seen = |running: Option<&str>, agent: Option<&str>, upgrade: Option<(&str, &str)>| {
         let upgrade = upgrade.map(|(to, step)| json!({"to": to, "step": step, "message": "why"}));
         let keeper = json!({"phase": "Running", "binary": running, "handOver": upgrade});
@@ -74,8 +82,8 @@ fn a_keeper_is_outdated_only_where_its_agent_has_the_controllers_binary() {
     assert_eq!(seen(old, None, None), Unknown);
     // Upgrades run one at a time, whichever binary they lead to.
     for step in ["Begun", "Proving"] {
-        assert_eq!(seen(own, own, Some(("own", step))), HandingOver);
-        assert_eq!(seen(new, own, Some(("new", step))), HandingOver);
+        assert_eq!(seen(own, own, Some(("own", step))), Upgrading);
+        assert_eq!(seen(new, own, Some(("new", step))), Upgrading);
     }
     assert_eq!(seen(old, own, Some(("own", "Refused"))), Refused { message: "why".into() });
     assert_eq!(seen(old, own, Some(("other", "Refused"))), Outdated);
