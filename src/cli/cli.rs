@@ -14,9 +14,9 @@ use crate::crds::CrdsFlags;
 use crate::flags::{
     AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags, RehearsalFlags,
 };
-use crate::install::kubeadm::adopt::{self, AdoptArgs};
-use crate::install::kubeadm::release::{self, ReleaseArgs};
 use crate::install::{InstallArgs, UninstallArgs};
+use crate::kubeadm::adopt::{self, AdoptArgs};
+use crate::kubeadm::release::{self, ReleaseArgs};
 use crate::kubectl::KubectlArgs;
 use crate::pivot::PivotArgs;
 use crate::recover::RecoverArgs;

@@ -6,6 +6,7 @@ pub mod completion;
 pub mod crds;
 pub mod flags;
 pub mod install;
+pub mod kubeadm;
 pub mod kubectl;
 mod links;
 mod output;

@@ -65,6 +65,16 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
+/// Prints text that may contain untrusted input. A closed pipe (`| head`) is ignored, so that it
+/// does not abort a command half way.
+pub(crate) fn print(text: &str) {
+    let _ = std::io::stdout().write_all(printable(text).as_bytes());
+}
+
+/// Prints a line with [`print()`].
+macro_rules! say {
+    ($($text:tt)*) => { $crate::output::print(&(format!($($text)*) + "\n")) };
+}
 /// `println!` for text that may contain untrusted input.
 macro_rules! outln {
     ($($text:tt)*) => { println!("{}", $crate::output::printable(&format!($($text)*))) };
@@ -73,7 +83,17 @@ macro_rules! outln {
 macro_rules! errln {
     ($($text:tt)*) => { eprintln!("{}", $crate::output::printable(&format!($($text)*))) };
 }
-pub(crate) use {errln, outln};
+pub(crate) use {errln, outln, say};
+
+/// A number with its noun: `1 member`, `3 members`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// The innermost cause of an error. That of a failed connection says the most.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
 
 /// A size in KiB or MiB.
 pub(crate) fn size(bytes: u64) -> String {

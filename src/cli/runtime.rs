@@ -32,8 +32,26 @@ pub(crate) fn build(threads: Threads) -> io::Result<Runtime> {
     }
 }
 
-/// Runs a command that reports its own errors.
-pub(crate) fn run(threads: Threads, command: impl Future<Output = ExitCode>) -> ExitCode {
+/// An error that ends a command.
+pub(crate) trait CommandError: Display {
+    fn exit_code(&self) -> u8;
+}
+
+/// Runs a command on the calling thread. `work` returns the exit code, or an error that is printed
+/// after the command's name.
+pub(crate) fn command<E: CommandError>(
+    name: &str,
+    work: impl Future<Output = Result<u8, E>>,
+) -> ExitCode {
+    run(Threads::Current, async {
+        ExitCode::from(work.await.unwrap_or_else(|error| {
+            errln!("{name}: {error}");
+            error.exit_code()
+        }))
+    })
+}
+
+fn run(threads: Threads, command: impl Future<Output = ExitCode>) -> ExitCode {
     match build(threads) {
         Ok(runtime) => runtime.block_on(command),
         Err(error) => fail(&format!("cannot start: {error}")),

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
 
-use super::kubeadm_dirs::KubeadmDirs;
+use super::kubeadm::KubeadmDirs;
 use super::{api_servers, paths, settings};
 
 /// Install or upgrade the operator
@@ -20,14 +20,14 @@ use super::{api_servers, paths, settings};
 pub struct InstallArgs {
     /// The operator's image. Required for the first installation
     #[arg(long, value_parser = image)]
-    pub(super) image: Option<String>,
+    pub(crate) image: Option<String>,
     /// Certificate of the CA that boot etcd trusts, PEM or DER. Required unless the CA Secret
     /// exists
     #[arg(long, value_name = "FILE")]
-    pub(super) ca_cert: Option<PathBuf>,
+    pub(crate) ca_cert: Option<PathBuf>,
     /// Private key of that CA: PKCS#1, SEC1 or PKCS#8, PEM or DER [default: the --ca-cert file]
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
-    pub(super) ca_key: Option<PathBuf>,
+    pub(crate) ca_key: Option<PathBuf>,
     /// API servers for the operator's pods, `https://<IP>:<port>` (comma-separated or repeated).
     /// "auto" discovers them again [default: auto]
     #[arg(
@@ -36,11 +36,11 @@ pub struct InstallArgs {
         value_delimiter = ',',
         value_parser = api_servers::parse
     )]
-    pub(super) api_servers: Vec<String>,
+    pub(crate) api_servers: Vec<String>,
     /// Repository of etcd's image, without a tag. It is also added to the allowed images [default:
     /// registry.k8s.io/etcd]
     #[arg(long, value_name = "REPOSITORY", value_parser = repository)]
-    pub(super) etcd_repository: Option<String>,
+    pub(crate) etcd_repository: Option<String>,
     /// Also manage standalone clusters. This lets the controller read and write every Secret in its
     /// namespace
     #[arg(
@@ -50,23 +50,23 @@ pub struct InstallArgs {
         require_equals = true,
         default_missing_value = "true"
     )]
-    pub(super) standalone: Option<bool>,
+    pub(crate) standalone: Option<bool>,
     /// Set one of the operator's settings, such as ETCD_OPERATOR_REPLACE_AFTER=600 (repeatable)
     #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse_assignment)]
-    pub(super) set: Vec<(String, String)>,
+    pub(crate) set: Vec<(String, String)>,
     /// Return a setting to its default (repeatable)
     #[arg(long, value_name = "KEY", value_parser = settings::parse_key)]
-    pub(super) unset: Vec<String>,
+    pub(crate) unset: Vec<String>,
     /// Secret for pulling the operator's image (repeatable)
     #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = object_name)]
-    pub(super) image_pull_secrets: Vec<String>,
+    pub(crate) image_pull_secrets: Vec<String>,
     /// SELinux type of the agent, such as spc_t
     #[arg(
         long,
         value_name = "TYPE",
         value_parser = clap::builder::NonEmptyStringValueParser::new()
     )]
-    pub(super) selinux_type: Option<String>,
+    pub(crate) selinux_type: Option<String>,
 
     /// Only check, and change nothing. "client" renders a first installation without contacting a
     /// cluster
@@ -78,22 +78,22 @@ pub struct InstallArgs {
         require_equals = true,
         default_missing_value = "server"
     )]
-    pub(super) dry_run: Option<DryRun>,
+    pub(crate) dry_run: Option<DryRun>,
     /// With --dry-run, print the manifests
     #[arg(short, long, value_enum, value_name = "FORMAT", requires = "dry_run")]
-    pub(super) output: Option<Output>,
+    pub(crate) output: Option<Output>,
     /// Do not wait until the operator runs
     #[arg(long)]
-    pub(super) no_wait: bool,
+    pub(crate) no_wait: bool,
     /// How long to wait, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 300)]
-    pub(super) timeout: u64,
+    pub(crate) timeout: u64,
     #[command(flatten)]
-    pub(super) connection: Connection,
+    pub(crate) connection: Connection,
 
     /// Namespace of the operator, created if it is missing [default: kube-system]
     #[arg(short, long, value_parser = namespace, help_heading = "Names")]
-    pub(super) namespace: Option<String>,
+    pub(crate) namespace: Option<String>,
     /// Name of the self-hosted EtcdCluster [default: kube-etcd]
     #[arg(
         long,
@@ -102,10 +102,10 @@ pub struct InstallArgs {
         value_parser = cluster_name,
         help_heading = "Names"
     )]
-    pub(super) cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// Name of the CA's Secret [default: etcd-ca]
     #[arg(long, value_name = "NAME", value_parser = object_name, help_heading = "Names")]
-    pub(super) ca_secret: Option<String>,
+    pub(crate) ca_secret: Option<String>,
     /// Let the controller read this Secret with backup credentials, in addition to etcd-backup
     /// (repeatable)
     #[arg(
@@ -114,7 +114,7 @@ pub struct InstallArgs {
         value_parser = object_name,
         help_heading = "Names"
     )]
-    pub(super) backup_secrets: Vec<String>,
+    pub(crate) backup_secrets: Vec<String>,
 
     /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
     #[arg(
@@ -123,7 +123,7 @@ pub struct InstallArgs {
         value_parser = paths::parse,
         help_heading = "Paths on the nodes"
     )]
-    pub(super) static_pod_path: Option<String>,
+    pub(crate) static_pod_path: Option<String>,
     /// Directory for the members' data [default: /var/lib/etcd]
     #[arg(
         long,
@@ -131,7 +131,7 @@ pub struct InstallArgs {
         value_parser = paths::parse,
         help_heading = "Paths on the nodes"
     )]
-    pub(super) data_root: Option<String>,
+    pub(crate) data_root: Option<String>,
     /// Directory for the operator's state, certificates, binaries and backups [default:
     /// /var/lib/etcd-operator]
     #[arg(
@@ -140,7 +140,7 @@ pub struct InstallArgs {
         value_parser = paths::parse,
         help_heading = "Paths on the nodes"
     )]
-    pub(super) operator_root: Option<String>,
+    pub(crate) operator_root: Option<String>,
     /// Data directory of boot etcd [default: /var/lib/etcd-boot]
     #[arg(
         long,
@@ -148,25 +148,25 @@ pub struct InstallArgs {
         value_parser = paths::parse,
         help_heading = "Paths on the nodes"
     )]
-    pub(super) boot_data: Option<String>,
+    pub(crate) boot_data: Option<String>,
     /// The directories of kubeadm's members. Only `adopt` sets them.
     #[arg(skip)]
-    pub(super) kubeadm: KubeadmDirs,
+    pub(crate) kubeadm: KubeadmDirs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum DryRun {
+pub(crate) enum DryRun {
     Server,
     Client,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(super) enum Output {
+pub(crate) enum Output {
     Yaml,
 }
 
 #[derive(Args, Clone, Debug, Default)]
-pub(super) struct Connection {
+pub(crate) struct Connection {
     /// Path of the kubeconfig [default: $KUBECONFIG, ~/.kube/config, or the pod's service account]
     #[arg(long, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
@@ -176,7 +176,7 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) async fn connect(&self) -> Result<ApiServers, ClientError> {
+    pub(crate) async fn connect(&self) -> Result<ApiServers, ClientError> {
         let is_named = self.kubeconfig.is_some()
             || self.context.is_some()
             || std::env::var_os("KUBECONFIG").is_some();
@@ -189,7 +189,7 @@ impl Connection {
     }
 }
 
-pub(super) fn image(text: &str) -> Result<String, String> {
+pub(crate) fn image(text: &str) -> Result<String, String> {
     let is_valid = text.starts_with(|c: char| c.is_ascii_alphanumeric())
         && text.ends_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "./:@_-".contains(c))
@@ -224,7 +224,7 @@ fn label(text: &str, longest: usize) -> Result<String, String> {
     is_label(text, longest).then(|| text.to_owned()).ok_or_else(expected)
 }
 
-pub(super) fn namespace(text: &str) -> Result<String, String> {
+pub(crate) fn namespace(text: &str) -> Result<String, String> {
     label(text, 63)
 }
 
@@ -233,7 +233,7 @@ fn cluster_name(text: &str) -> Result<String, String> {
     label(text, 40)
 }
 
-pub(super) fn object_name(text: &str) -> Result<String, String> {
+pub(crate) fn object_name(text: &str) -> Result<String, String> {
     let is_valid = text.len() <= 253 && text.split('.').all(|part| is_label(part, 253));
     is_valid
         .then(|| text.to_owned())

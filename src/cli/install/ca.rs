@@ -111,7 +111,7 @@ pub(super) fn to_write(
     Ok(Some(CaPair { secret_type: secret.type_.clone().unwrap_or(merged.secret_type), ..merged }))
 }
 
-pub(super) fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, InstallError> {
+pub(crate) fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, InstallError> {
     pki::read_file(path)
         .map_err(|error| InstallError::Usage(format!("{flag} {}: {error}", path.display())))
 }

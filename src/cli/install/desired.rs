@@ -13,7 +13,7 @@ use super::args::{DryRun, InstallArgs};
 use super::ca::CaPair;
 use super::error::InstallError;
 use super::installed::Installed;
-use super::kubeadm_dirs::KubeadmDirs;
+use super::kubeadm::KubeadmDirs;
 use super::names::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
 use super::objects::{items, text};
 use super::paths::{Mount, NodePath};
@@ -23,10 +23,10 @@ use super::settings::{
 
 const DEFAULT_ETCD_REPOSITORY: &str = etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 
-pub(super) struct Desired {
-    pub(super) namespace: String,
+pub(crate) struct Desired {
+    pub(crate) namespace: String,
     pub(super) image: String,
-    pub(super) cluster: String,
+    pub(crate) cluster: String,
     pub(super) ca_secret: String,
     /// `None` leaves the Secret as it is.
     pub(super) ca: Option<CaPair>,

@@ -2,8 +2,11 @@
 
 use etcd_operator_client::ClientError;
 
+use crate::output::root_cause;
+use crate::runtime::CommandError;
+
 #[derive(Debug, thiserror::Error)]
-pub(super) enum InstallError {
+pub(crate) enum InstallError {
     #[error("{0}")]
     Usage(String),
     #[error(transparent)]
@@ -24,11 +27,13 @@ pub(super) enum InstallError {
 
 impl InstallError {
     /// For `map_err`. `action` is a phrase such as "cannot list Nodes".
-    pub(super) fn api(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
+    pub(crate) fn api(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
         move |source| Self::Api { action: action.into(), source: Box::new(source) }
     }
+}
 
-    pub(super) fn exit_code(&self) -> u8 {
+impl CommandError for InstallError {
+    fn exit_code(&self) -> u8 {
         match self {
             Self::Client(_) | Self::Api { .. } | Self::Manifest(_) => 1,
             Self::Usage(_) => 2,
@@ -39,7 +44,7 @@ impl InstallError {
 }
 
 /// The API server's own message, or the innermost cause of a failed connection.
-pub(super) fn describe(error: &kube::Error) -> String {
+pub(crate) fn describe(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) if status.code == 403 => {
             format!("{}; use a kubeconfig with the role cluster-admin", status.message)
@@ -51,17 +56,12 @@ pub(super) fn describe(error: &kube::Error) -> String {
                 .into()
         }
         kube::Error::Api(status) => status.message.clone(),
-        other => {
-            let causes = std::iter::successors(Some(other as &dyn std::error::Error), |error| {
-                error.source()
-            });
-            causes.last().map(ToString::to_string).unwrap_or_default()
-        }
+        other => root_cause(other),
     }
 }
 
 /// Whether etcd has refused the write. A dry run does not reach etcd, and so passes.
-pub(super) fn is_database_full(error: &kube::Error) -> bool {
+pub(crate) fn is_database_full(error: &kube::Error) -> bool {
     matches!(error, kube::Error::Api(status) if status.message.contains("database space exceeded"))
 }
 

@@ -14,39 +14,39 @@ use super::names::{
 use super::objects::{Id, get, items, list, text};
 use super::settings::Settings;
 
-pub(super) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 
 #[derive(Debug, Default)]
-pub(super) struct Installed {
+pub(crate) struct Installed {
     /// The namespace that the other fields were read from.
-    pub(super) namespace: String,
+    pub(crate) namespace: String,
     /// The namespace of an existing installation, if it is a different one.
-    pub(super) other_namespace: Option<String>,
-    pub(super) namespace_object: Option<Value>,
-    pub(super) settings: Settings,
-    pub(super) controller: Option<Value>,
-    pub(super) agent: Option<Value>,
+    pub(crate) other_namespace: Option<String>,
+    pub(crate) namespace_object: Option<Value>,
+    pub(crate) settings: Settings,
+    pub(crate) controller: Option<Value>,
+    pub(crate) agent: Option<Value>,
     /// The controller's Role.
-    pub(super) role: Option<Value>,
-    pub(super) standalone_role: Option<Value>,
+    pub(crate) role: Option<Value>,
+    pub(crate) standalone_role: Option<Value>,
     /// The policy that guards against deletion.
-    pub(super) protection: Option<Value>,
+    pub(crate) protection: Option<Value>,
     /// The control-plane nodes.
-    pub(super) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// The EtcdClusters of all namespaces.
-    pub(super) clusters: Vec<Value>,
+    pub(crate) clusters: Vec<Value>,
     /// The EtcdMembers that have an etcd member assigned, in all namespaces.
-    pub(super) members: Vec<Value>,
+    pub(crate) members: Vec<Value>,
     /// The members' mirror pods. They are there even if all custom resources were deleted.
-    pub(super) member_pods: Vec<Pod>,
+    pub(crate) member_pods: Vec<Pod>,
 }
 
 impl Installed {
-    pub(super) fn nothing(namespace: Option<&str>) -> Self {
+    pub(crate) fn nothing(namespace: Option<&str>) -> Self {
         Self { namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).to_owned(), ..Self::default() }
     }
 
-    pub(super) async fn read(
+    pub(crate) async fn read(
         client: &Client,
         namespace: Option<&str>,
     ) -> Result<Self, InstallError> {
@@ -100,7 +100,7 @@ impl Installed {
     }
 
     /// The EtcdClusters that the operator manages: those of its own namespace.
-    pub(super) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
+    pub(crate) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
         self.clusters
             .iter()
             .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
@@ -108,47 +108,47 @@ impl Installed {
 
     /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has
     /// begun its pivot.
-    pub(super) fn datastore(&self) -> Option<&Value> {
+    pub(crate) fn datastore(&self) -> Option<&Value> {
         let self_hosted = self.own_clusters().filter(|cluster| is_datastore(cluster));
         self_hosted.min_by_key(|cluster| {
             (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
         })
     }
 
-    pub(super) fn has_members(&self) -> bool {
+    pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty() || !self.member_pods.is_empty()
     }
 
     /// The directory of kubeadm's etcd certificates, if `adopt` has given it to the agent.
-    pub(super) fn kubeadm_pki(&self) -> Option<&str> {
+    pub(crate) fn kubeadm_pki(&self) -> Option<&str> {
         let mut volumes = items(self.agent.as_ref()?, "/spec/template/spec/volumes").iter();
         text(volumes.find(|volume| text(volume, "/name") == Some(KUBEADM_PKI))?, "/hostPath/path")
     }
 
     /// The Helm release that owns the controller.
-    pub(super) fn helm_release(&self) -> Option<&str> {
+    pub(crate) fn helm_release(&self) -> Option<&str> {
         text(self.controller.as_ref()?, "/metadata/annotations/meta.helm.sh~1release-name")
     }
 
     /// The value of a label of the namespace.
-    pub(super) fn namespace_label(&self, label: &str) -> Option<&str> {
+    pub(crate) fn namespace_label(&self, label: &str) -> Option<&str> {
         self.namespace_object.as_ref()?.pointer("/metadata/labels")?.get(label)?.as_str()
     }
 }
 
-pub(super) fn is_datastore(cluster: &Value) -> bool {
+pub(crate) fn is_datastore(cluster: &Value) -> bool {
     cluster.pointer("/spec/selfHosted").or(cluster.pointer("/spec/kubeadm")).is_some()
 }
 
 /// The same condition as in the protection policy of `deploy/admission.yaml`.
-pub(super) fn has_begun_pivot(cluster: &Value) -> bool {
+pub(crate) fn has_begun_pivot(cluster: &Value) -> bool {
     cluster.pointer("/status/pivot/preflightID").is_some()
         && cluster.pointer("/spec/selfHosted/preflightOnly") != Some(&Value::Bool(true))
         && text(cluster, "/status/pivot/phase") != Some("Aborted")
 }
 
 /// The objects of one of our kinds, in all namespaces; none if the CRD is missing.
-pub(super) async fn custom_resources(
+pub(crate) async fn custom_resources(
     client: &Client,
     kind: &str,
 ) -> Result<Vec<Value>, InstallError> {

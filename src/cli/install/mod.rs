@@ -1,4 +1,4 @@
-//! `etcd-operator install` and `uninstall`, and `adopt` and `release`, which build on them.
+//! `etcd-operator install` and `uninstall`.
 //!
 //! An installation reads the cluster ([`installed`]), merges what it finds with the flags
 //! ([`desired`]), checks the result ([`checks`]), renders the manifests of `deploy/`
@@ -6,21 +6,19 @@
 //! every check and a server-side dry run of every object have passed.
 
 mod api_servers;
-mod args;
-mod ca;
+pub(crate) mod args;
+pub(crate) mod ca;
 mod checks;
 mod desired;
-mod error;
-mod installed;
-pub mod kubeadm;
-mod kubeadm_dirs;
+pub(crate) mod error;
+pub(crate) mod installed;
+pub(crate) mod kubeadm;
 mod manifests;
 mod names;
-mod objects;
-mod paths;
-mod print;
-mod rollout;
-mod settings;
+pub(crate) mod objects;
+pub(crate) mod paths;
+pub(crate) mod rollout;
+pub(crate) mod settings;
 pub mod uninstall;
 
 use std::process::ExitCode;
@@ -30,8 +28,8 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use kube::Client;
 use serde_json::Value;
 
-use crate::output::errln;
-use crate::runtime::{self, Threads};
+use crate::output::{count, errln, say};
+use crate::runtime;
 pub use args::InstallArgs;
 use args::{DryRun, Output};
 use ca::CaPair;
@@ -39,28 +37,16 @@ use desired::Desired;
 use error::InstallError;
 use installed::Installed;
 use objects::{Changes, Id};
-use print::{count, say};
 pub use uninstall::UninstallArgs;
 
 /// Runs `install`.
 #[must_use]
 pub fn main(args: &InstallArgs) -> ExitCode {
-    run("install", async { install(args).await.map(drop) })
+    runtime::command("etcd-operator install", async { install(args).await.map(|_| 0) })
 }
 
-fn run(command: &str, work: impl Future<Output = Result<(), InstallError>>) -> ExitCode {
-    runtime::run(Threads::Current, async {
-        match work.await {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                errln!("etcd-operator {command}: {error}");
-                ExitCode::from(error.exit_code())
-            }
-        }
-    })
-}
-
-async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
+/// Installs or upgrades the operator, and returns what was installed.
+pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
     let given_ca = args
         .ca_cert
         .as_deref()
@@ -70,7 +56,8 @@ async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
         return render_offline(args, given_ca);
     }
     // With -o yaml, stdout carries nothing but the manifests.
-    let report = |line: String| if args.output.is_some() { errln!("{line}") } else { say(&line) };
+    let report =
+        |line: String| if args.output.is_some() { errln!("{line}") } else { say!("{line}") };
 
     let servers = args.connection.connect().await?;
     let client = servers.client();
@@ -130,10 +117,8 @@ async fn finish(
     let timeout = Duration::from_secs(args.timeout);
     rollout::crds_established(client, timeout).await?;
     if !args.no_wait {
-        say(&format!(
-            "The operator is running: {}",
-            rollout::operator_running(client, &desired.namespace, timeout).await?
-        ));
+        let pods = rollout::operator_running(client, &desired.namespace, timeout).await?;
+        say!("The operator is running: {pods}");
     }
     if installed.datastore().is_none() && desired.kubeadm.is_empty() {
         let flags = [
@@ -146,9 +131,7 @@ async fn finish(
             .filter(|(_, value, default)| value != default)
             .map(|(flag, value, _)| format!(" {flag} {value}"))
             .collect();
-        say(&format!(
-            "Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>"
-        ));
+        say!("Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>");
     }
     Ok(())
 }
@@ -160,7 +143,7 @@ fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<Desired, Ins
     let manifests = manifests::render(&desired, &installed)?;
     match args.output {
         Some(Output::Yaml) => print_yaml(&manifests)?,
-        None => manifests.iter().for_each(|object| say(&Id::of(object).to_string())),
+        None => manifests.iter().for_each(|object| say!("{}", Id::of(object))),
     }
     Ok(desired)
 }
@@ -173,7 +156,7 @@ fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
         }
         let text = serde_saphyr::to_string(object)
             .map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
-        say(&format!("---\n{}", text.strip_suffix('\n').unwrap_or(&text)));
+        say!("---\n{}", text.strip_suffix('\n').unwrap_or(&text));
     }
     Ok(())
 }

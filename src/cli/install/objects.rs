@@ -20,15 +20,15 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Id {
+pub(crate) struct Id {
     api_version: String,
-    pub(super) kind: String,
+    pub(crate) kind: String,
     namespace: Option<String>,
-    pub(super) name: String,
+    pub(crate) name: String,
 }
 
 impl Id {
-    pub(super) fn new(api_version: &str, kind: &str, namespace: Option<&str>, name: &str) -> Self {
+    pub(crate) fn new(api_version: &str, kind: &str, namespace: Option<&str>, name: &str) -> Self {
         Self {
             api_version: api_version.into(),
             kind: kind.into(),
@@ -37,7 +37,7 @@ impl Id {
         }
     }
 
-    pub(super) fn of(object: &Value) -> Self {
+    pub(crate) fn of(object: &Value) -> Self {
         let field = |pointer| text(object, pointer).unwrap_or_default();
         Self::new(
             field("/apiVersion"),
@@ -68,11 +68,11 @@ impl fmt::Display for Id {
 
 /// What an installation changes.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Changes {
-    pub(super) created: usize,
-    pub(super) updated: usize,
-    pub(super) unchanged: usize,
-    pub(super) removed: usize,
+pub(crate) struct Changes {
+    pub(crate) created: usize,
+    pub(crate) updated: usize,
+    pub(crate) unchanged: usize,
+    pub(crate) removed: usize,
 }
 
 impl fmt::Display for Changes {
@@ -98,13 +98,13 @@ impl fmt::Display for Changes {
 /// A removal that server-side apply does not make, because another field manager may own the field
 /// too.
 #[derive(Debug)]
-pub(super) enum Cleanup {
+pub(crate) enum Cleanup {
     /// A strategic merge patch.
     Patch(Id, Value),
     Delete(Id),
 }
 
-pub(super) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, InstallError> {
+pub(crate) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, InstallError> {
     let api = id.api(client);
     let object = retried(|| api.get_opt(&id.name))
         .await
@@ -112,7 +112,7 @@ pub(super) async fn get(client: &Client, id: &Id) -> Result<Option<Value>, Insta
     Ok(object.and_then(|object| serde_json::to_value(object).ok()))
 }
 
-pub(super) async fn list<K>(api: Api<K>, labels: &str) -> Result<Vec<K>, kube::Error>
+pub(crate) async fn list<K>(api: Api<K>, labels: &str) -> Result<Vec<K>, kube::Error>
 where
     K: Clone + fmt::Debug + serde::de::DeserializeOwned,
 {
@@ -139,7 +139,7 @@ async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(
 }
 
 /// Lets the API server judge every object: rights, admission and immutable fields.
-pub(super) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Changes, InstallError> {
+pub(crate) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Changes, InstallError> {
     let (mut changes, mut failures) = (Changes::default(), Vec::new());
     for object in objects {
         let id = Id::of(object);
@@ -176,7 +176,7 @@ fn content(mut object: Value) -> Value {
 }
 
 /// Server-side apply, in order. It takes fields over from `kubectl apply`.
-pub(super) async fn apply(client: &Client, objects: &[Value]) -> Result<(), InstallError> {
+pub(crate) async fn apply(client: &Client, objects: &[Value]) -> Result<(), InstallError> {
     for object in objects {
         let id = Id::of(object);
         let params = PatchParams::apply(FIELD_MANAGER).force();
@@ -189,7 +189,7 @@ pub(super) async fn apply(client: &Client, objects: &[Value]) -> Result<(), Inst
     Ok(())
 }
 
-pub(super) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<(), InstallError> {
+pub(crate) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<(), InstallError> {
     for cleanup in cleanups {
         match cleanup {
             Cleanup::Patch(id, changes) => patch(client, id, changes).await?,
@@ -200,29 +200,29 @@ pub(super) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<()
 }
 
 /// Sends a strategic merge patch.
-pub(super) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(), InstallError> {
+pub(crate) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(), InstallError> {
     let result =
         id.api(client).patch(&id.name, &PatchParams::default(), &Patch::Strategic(changes)).await;
     result.map(drop).map_err(InstallError::api(format!("cannot update {id}")))
 }
 
 /// Deletes an object if it exists.
-pub(super) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError> {
+pub(crate) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError> {
     match id.api(client).delete(&id.name, &DeleteParams::background()).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         result => result.map(drop).map_err(InstallError::api(format!("cannot delete {id}"))),
     }
 }
 
-pub(super) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
     object.pointer(pointer)?.as_str()
 }
 
-pub(super) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
-pub(super) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
+pub(crate) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     object
         .pointer_mut(pointer)
         .and_then(Value::as_array_mut)
@@ -231,7 +231,7 @@ pub(super) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Va
 }
 
 /// Sets the value at a JSON pointer, and creates the maps that lead to it.
-pub(super) fn set(object: &mut Value, pointer: &str, value: impl Into<Value>) {
+pub(crate) fn set(object: &mut Value, pointer: &str, value: impl Into<Value>) {
     let Some((parent, key)) = pointer.rsplit_once('/') else { return };
     if object.pointer(parent).is_none() {
         set(object, parent, serde_json::Map::new());

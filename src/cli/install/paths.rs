@@ -152,7 +152,7 @@ fn flag_value<'a>(args: &[&'a str], flag: &str) -> Option<&'a str> {
 }
 
 /// Parses a path flag, and drops redundant slashes.
-pub(super) fn parse(text: &str) -> Result<String, String> {
+pub(crate) fn parse(text: &str) -> Result<String, String> {
     let path = Path::new(text);
     let is_plain = path.components().all(|part| part != Component::ParentDir)
         && !text.contains(|c: char| c == ':' || c.is_control());

@@ -14,8 +14,7 @@ use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
-use super::print::count;
-use crate::output::errln;
+use crate::output::{count, errln};
 use etcd_operator_client::clock;
 use etcd_operator_client::retry::Pace;
 
@@ -219,7 +218,7 @@ impl State {
 
 /// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
 /// reports it, and runs pods on the host's network all the same.
-pub(super) fn is_unreachable(node: &Node) -> bool {
+pub(crate) fn is_unreachable(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }

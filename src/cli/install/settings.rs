@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 use super::paths::NodePath;
 use crate::flags::{AgentFlags, ControllerFlags};
 
-pub(super) type Settings = BTreeMap<String, String>;
+pub(crate) type Settings = BTreeMap<String, String>;
 
 pub(super) const API_SERVERS: &str = "ETCD_OPERATOR_API_SERVERS";
 pub(super) const DEFAULT_REPOSITORY: &str = "ETCD_OPERATOR_DEFAULT_REPOSITORY";
@@ -20,7 +20,7 @@ const LOG_FILTER: &str = "RUST_LOG";
 
 /// Parses `--set`. The value is judged by the parser of the pod that will read it, so a typo cannot
 /// put the pods into a crash loop.
-pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
+pub(crate) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("expected KEY=VALUE")?;
     let key = parse_key(key)?;
     if key != LOG_FILTER {

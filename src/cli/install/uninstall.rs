@@ -14,7 +14,8 @@ use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, GROUP};
 use super::objects::{self, Id, items, text};
-use super::print::{count, say};
+use crate::output::{count, say};
+use crate::runtime;
 
 /// Remove the operator
 ///
@@ -39,7 +40,7 @@ pub struct UninstallArgs {
 /// Runs `uninstall`.
 #[must_use]
 pub fn main(args: &UninstallArgs) -> ExitCode {
-    super::run("uninstall", uninstall(args))
+    runtime::command("etcd-operator uninstall", async { uninstall(args).await.map(|()| 0) })
 }
 
 async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
@@ -47,7 +48,7 @@ async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
     let installed = Installed::read(&client, args.namespace.as_deref()).await?;
     if args.dry_run {
         let (existing, _) = removable(&client, &installed).await?;
-        existing.iter().for_each(|id| say(&format!("Would delete {id}")));
+        existing.iter().for_each(|id| say!("Would delete {id}"));
         return Ok(());
     }
     remove(&client, &installed).await
@@ -70,12 +71,12 @@ async fn removable(
         }
     }
     if existing.is_empty() {
-        say(&format!("The operator is not installed in namespace {}", installed.namespace));
+        say!("The operator is not installed in namespace {}", installed.namespace);
     }
     Ok((existing, used_crds))
 }
 
-pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
+pub(crate) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
     let (namespace, (existing, used_crds)) =
         (&installed.namespace, removable(client, installed).await?);
     if existing.is_empty() {
@@ -90,12 +91,12 @@ pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(),
         }
         objects::delete(client, id).await?;
     }
-    say(&format!(
+    say!(
         "Removed the operator from namespace {namespace}: {} deleted",
         count(existing.len(), "object")
-    ));
+    );
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
-    say(&format!("Kept: {kept}the namespace, all files on the nodes{crds}"));
+    say!("Kept: {kept}the namespace, all files on the nodes{crds}");
     Ok(())
 }
 

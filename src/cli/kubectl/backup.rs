@@ -13,12 +13,12 @@ use kube::api::{ListParams, PostParams};
 use serde::Serialize;
 
 use super::error::KubectlError;
-use super::format::{age, name_suffix, print, print_json};
+use super::format::{age, name_suffix, print_json};
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Progress, WAITING_FOR_CONTROLLER, follow};
 use crate::links::BACKUP;
-use crate::output::{Format, Output, errln, size, table};
+use crate::output::{Format, Output, errln, print, size, table};
 
 #[derive(Args)]
 pub(super) struct Take {

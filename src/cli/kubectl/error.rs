@@ -7,6 +7,7 @@ use std::time::Duration;
 use etcd_operator_client::ClientError;
 
 use crate::links::{self, KUBECTL_PLUGIN, QUORUM_LOST, RESTORE, RUNBOOKS};
+use crate::runtime::CommandError;
 
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
@@ -109,4 +110,10 @@ pub(super) enum KubectlError {
     Json(#[from] serde_json::Error),
     #[error(transparent)]
     Yaml(#[from] serde_saphyr::ser::Error),
+}
+
+impl CommandError for KubectlError {
+    fn exit_code(&self) -> u8 {
+        1
+    }
 }

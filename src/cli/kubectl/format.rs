@@ -1,21 +1,15 @@
-//! Prints output, and formats times as kubectl does.
+//! Prints JSON, and formats times as kubectl does.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use etcd_operator_types::Timestamp;
 use serde::Serialize;
 
 use super::error::KubectlError;
-use crate::output::printable;
-
-/// Prints to stdout. A closed pipe (`| head`) is not an error.
-pub(super) fn print(text: &str) {
-    let _ = std::io::stdout().write_all(printable(text).as_bytes());
-}
+use crate::output::say;
 
 pub(super) fn print_json(value: &impl Serialize) -> Result<(), KubectlError> {
-    print(&format!("{}\n", serde_json::to_string_pretty(value)?));
+    say!("{}", serde_json::to_string_pretty(value)?);
     Ok(())
 }
 

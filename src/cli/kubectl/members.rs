@@ -8,11 +8,11 @@ use etcd_operator_client::clock;
 use etcd_operator_types::Timestamp;
 
 use super::error::KubectlError;
-use super::format::{age, print, print_json};
+use super::format::{age, print_json};
 use super::lease::{self, NO_LEADER_ALERT};
 use super::session::Session;
 use super::verdict::Verdict;
-use crate::output::{Format, Output, errln, table};
+use crate::output::{Format, Output, errln, print, table};
 
 #[derive(Args)]
 pub(super) struct Members {

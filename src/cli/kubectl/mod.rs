@@ -21,8 +21,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::output::errln;
-use crate::runtime::{self, Threads};
+use crate::runtime;
 use error::KubectlError;
 use session::ConnectionFlags;
 use verdict::Verdict;
@@ -108,15 +107,7 @@ enum Verb {
 /// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: KubectlArgs) -> ExitCode {
-    runtime::run(Threads::Current, async {
-        match run(args).await {
-            Ok(verdict) => ExitCode::from(verdict.exit_code()),
-            Err(error) => {
-                errln!("kubectl etcd: {error}");
-                ExitCode::FAILURE
-            }
-        }
-    })
+    runtime::command("kubectl etcd", async { run(args).await.map(Verdict::exit_code) })
 }
 
 async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<Verdict, KubectlError> {

@@ -15,7 +15,7 @@ use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::error::KubectlError;
-use crate::output::errln;
+use crate::output::{errln, root_cause};
 
 /// The default among several EtcdClusters: the Kubernetes datastore.
 const DEFAULT_CLUSTER: &str = "kube-etcd";
@@ -152,19 +152,12 @@ fn explain(
             _ => KubectlError::Rejected(status.message.clone()),
         },
         kube::Error::SerdeError(source) => KubectlError::Unparsable { url: url.to_owned(), source },
-        other => {
-            let causes = std::iter::successors(
-                Some(&other as &(dyn std::error::Error + 'static)),
-                |error| error.source(),
-            );
-            let why = causes.last().map(ToString::to_string).unwrap_or_default();
-            KubectlError::Unreachable {
-                url: url.to_owned(),
-                why,
-                namespace: namespace.to_owned(),
-                cluster: cluster.to_owned(),
-            }
-        }
+        other => KubectlError::Unreachable {
+            url: url.to_owned(),
+            why: root_cause(&other),
+            namespace: namespace.to_owned(),
+            cluster: cluster.to_owned(),
+        },
     }
 }
 

@@ -1,5 +1,7 @@
 //! The errors of `pivot`, and their exit codes.
 
+use crate::runtime::CommandError;
+
 /// Why the command could not do its work.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PivotError {
@@ -13,8 +15,8 @@ pub(super) enum PivotError {
     Api(String),
 }
 
-impl PivotError {
-    pub(super) fn exit_code(&self) -> u8 {
+impl CommandError for PivotError {
+    fn exit_code(&self) -> u8 {
         match self {
             Self::Client(_) | Self::Api(_) => 1,
             Self::Usage(_) => 2,

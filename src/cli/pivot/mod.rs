@@ -26,8 +26,7 @@ use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
 use kube::{Api, Client};
 
-use crate::output::errln;
-use crate::runtime::{self, Threads};
+use crate::runtime;
 pub use args::PivotArgs;
 use boot_command::Program;
 pub use boot_command::{BootCommand, BootCommandError, Verb};
@@ -43,15 +42,7 @@ const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
 /// Runs the command.
 #[must_use]
 pub fn main(args: PivotArgs) -> ExitCode {
-    runtime::run(Threads::Current, async {
-        ExitCode::from(match run(args).await {
-            Ok(outcome) => outcome.exit_code(),
-            Err(error) => {
-                errln!("etcd-operator pivot: {error}");
-                error.exit_code()
-            }
-        })
-    })
+    runtime::command("etcd-operator pivot", async { run(args).await.map(|it| it.exit_code()) })
 }
 
 async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {

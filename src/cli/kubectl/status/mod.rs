@@ -15,11 +15,11 @@ use kube::ResourceExt as _;
 use kube::api::ListParams;
 
 use super::error::KubectlError;
-use super::format::{print, print_json};
+use super::format::print_json;
 use super::lease::{self, Leadership};
 use super::session::{Session, cluster_selector};
 use super::verdict::Verdict;
-use crate::output::{Format, Output, printable};
+use crate::output::{Format, Output, print, printable};
 use overview::Observed;
 
 /// How often `--watch` refreshes.

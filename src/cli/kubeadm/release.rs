@@ -20,8 +20,8 @@ use crate::install::args::Connection;
 use crate::install::error::InstallError;
 use crate::install::installed::Installed;
 use crate::install::objects::{self, text};
-use crate::install::print::say;
 use crate::install::uninstall;
+use crate::output::say;
 
 /// How long the kubelets may take to delete the mirror pods of the keepers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -56,7 +56,7 @@ pub struct ReleaseArgs {
 /// Runs `release`.
 #[must_use]
 pub fn main(args: &ReleaseArgs) -> ExitCode {
-    super::run("release", async {
+    super::run("etcd-operator release", async {
         if args.local { Ok(args.node.release()?) } else { release(args).await }
     })
 }
@@ -73,7 +73,7 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     }
     delete_members(&client, &installed.namespace).await?;
     let installed = await_cleanup(&client).await?;
-    say("kubeadm's own pods run etcd.");
+    say!("kubeadm's own pods run etcd.");
     if args.keep_operator || !installed.clusters.is_empty() || installed.controller.is_none() {
         return Ok(());
     }

@@ -22,11 +22,10 @@ use super::{KubeadmError, discover, has_failed, nodes};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
 use crate::install::installed::{CONTROL_PLANE_LABEL, Installed, is_datastore};
-use crate::install::kubeadm_dirs::KubeadmDirs;
+use crate::install::kubeadm::KubeadmDirs;
 use crate::install::objects::{self, text};
-use crate::install::print::{count, say};
 use crate::install::{ca, install, paths, settings};
-use crate::output::errln;
+use crate::output::{count, errln, say};
 
 const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
 /// How long a kubelet may take to create the mirror pod of a static pod that has changed.
@@ -90,7 +89,7 @@ pub struct AdoptArgs {
 /// Runs `adopt`.
 #[must_use]
 pub fn main(args: &AdoptArgs) -> ExitCode {
-    super::run("adopt", adopt(args))
+    super::run("etcd-operator adopt", adopt(args))
 }
 
 async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
@@ -128,7 +127,7 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
         _ => false,
     };
     let status = follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
-    say(&summary(&status));
+    say!("{}", summary(&status));
     Ok(())
 }
 

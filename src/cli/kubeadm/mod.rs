@@ -12,9 +12,8 @@ use std::process::ExitCode;
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_types::HoldReason;
 
-use super::error::InstallError;
-use crate::output::errln;
-use crate::runtime::{self, Threads};
+use crate::install::error::InstallError;
+use crate::runtime::{self, CommandError};
 
 #[derive(Debug, thiserror::Error)]
 enum KubeadmError {
@@ -40,7 +39,9 @@ impl KubeadmError {
     fn refused(why: impl Into<String>) -> Self {
         InstallError::Checks(vec![why.into()]).into()
     }
+}
 
+impl CommandError for KubeadmError {
     /// These are the codes of `pivot`.
     fn exit_code(&self) -> u8 {
         match self {
@@ -60,18 +61,11 @@ fn has_failed(reason: &str) -> bool {
     reason.parse() == Ok(HoldReason::AdoptionFailed)
 }
 
-fn run(command: &str, work: impl Future<Output = Result<(), KubeadmError>>) -> ExitCode {
-    runtime::run(Threads::Current, async {
-        let result = tokio::select! {
-            result = work => result,
+fn run(name: &str, work: impl Future<Output = Result<(), KubeadmError>>) -> ExitCode {
+    runtime::command(name, async {
+        tokio::select! {
+            result = work => result.map(|()| 0),
             () = shutdown_signal() => Err(KubeadmError::Interrupted),
-        };
-        match result {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(error) => {
-                errln!("etcd-operator {command}: {error}");
-                ExitCode::from(error.exit_code())
-            }
         }
     })
 }

@@ -14,13 +14,13 @@ const VOLUMES: &str = "/spec/template/spec/volumes";
 const MOUNTS: &str = "/spec/template/spec/containers/0/volumeMounts";
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct KubeadmDirs {
+pub(crate) struct KubeadmDirs {
     pki: BTreeSet<PathBuf>,
     data: BTreeSet<PathBuf>,
 }
 
 impl KubeadmDirs {
-    pub(super) fn of(members: &[Member]) -> Self {
+    pub(crate) fn of(members: &[Member]) -> Self {
         Self {
             pki: members.iter().flat_map(|it| it.certificates.dirs()).map(Path::to_owned).collect(),
             data: members.iter().map(|member| member.data_dir.clone()).collect(),
@@ -28,12 +28,12 @@ impl KubeadmDirs {
     }
 
     /// Whether the installation is not one for kubeadm.
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.pki.is_empty()
     }
 
     /// Adds those that the installed agent mounts.
-    pub(super) fn with_those_of(&self, agent: Option<&Value>) -> Self {
+    pub(crate) fn with_those_of(&self, agent: Option<&Value>) -> Self {
         let mut all = self.clone();
         for (prefix, dirs) in [(KUBEADM_PKI, &mut all.pki), (KUBEADM_DATA, &mut all.data)] {
             let volumes = agent.iter().flat_map(|agent| items(agent, VOLUMES));
@@ -45,7 +45,7 @@ impl KubeadmDirs {
     }
 
     /// Mounts those that the agent does not see yet.
-    pub(super) fn mount(&self, agent: &mut Value) {
+    pub(crate) fn mount(&self, agent: &mut Value) {
         let (mut volumes, mut mounts) =
             (items(agent, VOLUMES).to_vec(), items(agent, MOUNTS).to_vec());
         for (prefix, dirs) in [(KUBEADM_DATA, &self.data), (KUBEADM_PKI, &self.pki)] {

@@ -11,7 +11,7 @@ use kube::{Api, ResourceExt as _};
 
 use super::KubeadmError;
 use crate::install::error::describe;
-use crate::install::print::say;
+use crate::output::say;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the operator must be blocked before the command exits. Short blocks clear by
@@ -97,7 +97,7 @@ impl Progress {
 
     fn print(&mut self, line: &str) {
         let seconds = self.started.elapsed().as_secs();
-        say(&format!("{}:{:02}  {line}", seconds / 60, seconds % 60));
+        say!("{}:{:02}  {line}", seconds / 60, seconds % 60);
         self.printed_at = clock::instant();
     }
 

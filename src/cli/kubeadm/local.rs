@@ -8,8 +8,7 @@ use etcd_operator_node::contract::Paths;
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
 
-use crate::install::print::say;
-use crate::output::errln;
+use crate::output::{errln, say};
 
 /// Where the node has the cluster's files.
 #[derive(Args, Debug)]
@@ -59,7 +58,7 @@ impl LocalArgs {
         let pods = ["etcd", "relay-etcd", "rehearsal-etcd"]
             .map(|pod| self.static_pod_path.join(format!("{pod}-{}.yaml", self.cluster)));
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
-            say("kubeadm's own pod runs etcd on this node already.");
+            say!("kubeadm's own pod runs etcd on this node already.");
             return Ok(());
         }
         let data = manifest.data_dir().ok_or_else(|| LocalError::NotOnNode(file.clone()))?;
@@ -78,8 +77,10 @@ impl LocalArgs {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
-        say("kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
-             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest.");
+        say!(
+            "kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
+             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest."
+        );
         Ok(())
     }
 }

@@ -128,7 +128,7 @@ mod tests {
 
     use super::*;
 
-    const STOCK: &str = include_str!("../../../../tests/fixtures/kubeadm/etcd.yaml");
+    const STOCK: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
 
     fn node(name: &str, kubelet: &str, os: &str) -> Node {
         let mut node: Node = from_value(json!({
