@@ -11,6 +11,7 @@ pub mod kubectl;
 mod links;
 mod output;
 pub mod pivot;
+mod progress;
 pub mod recover;
 pub mod relay;
 mod runtime;

@@ -1,5 +1,4 @@
-//! Output that the commands share: tables, sizes, durations, progress bars and text that is redrawn
-//! in place.
+//! Output that the commands share: tables, sizes, durations, colours and progress bars.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -142,37 +141,6 @@ impl Theme {
     }
 }
 
-/// Lines at the bottom of the terminal that are redrawn in place.
-pub(crate) struct LiveText(ProgressBar);
-
-impl LiveText {
-    /// `None` if stdout is not a terminal, or is one that cannot move its cursor (`TERM=dumb`).
-    pub(crate) fn on_stdout() -> Option<Self> {
-        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout())
-            .with_style(style("{msg}"));
-        (!bar.is_hidden()).then_some(Self(bar))
-    }
-
-    /// Replaces the text. An empty text clears it.
-    pub(crate) fn set(&self, text: String) {
-        if text != self.0.message() {
-            self.0.set_message(text);
-            self.0.force_draw();
-        }
-    }
-
-    /// Prints a permanent line above the text.
-    pub(crate) fn print_above(&self, line: &str) {
-        self.0.suspend(|| println!("{line}"));
-    }
-
-    /// Leaves the text on the screen and moves the cursor below it.
-    pub(crate) fn leave(self) {
-        self.0.set_draw_target(ProgressDrawTarget::hidden());
-        println!();
-    }
-}
-
 /// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The
 /// bar is cleared on drop.
 pub(crate) struct TransferBar {
@@ -206,7 +174,7 @@ impl TransferBar {
     }
 }
 
-fn style(template: &str) -> ProgressStyle {
+pub(crate) fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 

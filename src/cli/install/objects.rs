@@ -11,12 +11,11 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::{InstallError, describe, is_database_full};
-use etcd_operator_client::clock;
+use crate::progress::Follower;
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
 /// How long to retry a request that the API server asks to repeat later.
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
-const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,13 +124,11 @@ where
 async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(
     request: impl Fn() -> F,
 ) -> Result<T, kube::Error> {
-    let started = clock::instant();
+    let mut follower = Follower::new(RETRY_LIMIT);
     loop {
         match request().await {
-            Err(kube::Error::Api(status))
-                if status.code == 429 && started.elapsed() < RETRY_LIMIT =>
-            {
-                clock::sleep(RETRY_INTERVAL).await;
+            Err(kube::Error::Api(status)) if status.code == 429 && !follower.has_timed_out() => {
+                follower.pause().await;
             }
             result => return result,
         }

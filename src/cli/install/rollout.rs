@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_operator_client::clock;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -15,13 +16,8 @@ use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
 use crate::output::{count, errln};
-use etcd_operator_client::clock;
-use etcd_operator_client::retry::Pace;
+use crate::progress::Follower;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an
-/// image to pull.
-const NORMAL_WAIT: Duration = Duration::from_secs(45);
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
 
@@ -30,8 +26,7 @@ pub(super) async fn crds_established(
     client: &Client,
     timeout: Duration,
 ) -> Result<(), InstallError> {
-    let started = clock::instant();
-    let mut pace = Pace::new(POLL_INTERVAL);
+    let mut follower = Follower::new(timeout);
     for id in manifests::crds()?.iter().map(Id::of) {
         loop {
             let crd = objects::get(client, &id).await?.unwrap_or_default();
@@ -41,13 +36,13 @@ pub(super) async fn crds_established(
             }) {
                 break;
             }
-            if started.elapsed() > timeout {
+            if follower.has_timed_out() {
                 let messages: Vec<&str> =
                     conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
                 let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            pace.wait().await;
+            follower.pause().await;
         }
     }
     Ok(())
@@ -60,35 +55,33 @@ pub(super) async fn operator_running(
     namespace: &str,
     timeout: Duration,
 ) -> Result<String, InstallError> {
-    let started = clock::instant();
-    let mut has_explained = false;
-    let mut pace = Pace::new(POLL_INTERVAL);
+    let mut follower = Follower::new(timeout).printing(|_, text| errln!("Still waiting: {text}"));
     loop {
         let requested = clock::instant();
-        // A failed request is retried: the API may be restarting.
         let state = State::read(client, namespace).await;
         let took = requested.elapsed();
-        if let Some(state) = state.as_ref().ok().filter(|state| state.is_running()) {
-            return Ok(state.summary());
+        match &state {
+            Ok(state) if state.is_running() => return Ok(state.summary()),
+            Ok(_) => {}
+            // The API may be restarting.
+            Err(_) => follower.back_off(),
         }
-        let is_over = started.elapsed() >= timeout;
-        if is_over || (!has_explained && started.elapsed() >= NORMAL_WAIT) {
-            let problems = match &state {
-                Ok(state) => {
-                    let slow = (took >= SLOW_READ).then(|| {
-                        format!("the API is slow: reading this state took {} s", took.as_secs())
-                    });
-                    slow.into_iter().chain(state.problems(client, namespace).await).collect()
-                }
+        // Finding the problems takes further requests, so it is done only when they are printed.
+        if follower.has_timed_out() || follower.is_silent() {
+            let mut problems = match &state {
+                Ok(state) => state.problems(client, namespace).await,
                 Err(error) => vec![format!("a request to the API failed: {}", describe(error))],
             };
-            if is_over {
+            if state.is_ok() && took >= SLOW_READ {
+                let seconds = took.as_secs();
+                problems.insert(0, format!("the API is slow: reading this state took {seconds} s"));
+            }
+            if follower.has_timed_out() {
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            problems.iter().for_each(|problem| errln!("Still waiting: {problem}"));
-            has_explained = true;
+            problems.iter().for_each(|problem| follower.print(problem));
         }
-        pace.wait_after(&state).await;
+        follower.pause().await;
     }
 }
 

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
-use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use etcd_operator_client::clock;
 use etcd_operator_node::kubeadm::Member;
-use etcd_operator_types::{AdoptionPhase, HoldReason};
+use etcd_operator_types::AdoptionPhase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{Patch, PatchParams, PostParams};
@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::discover::NotKubeadm;
 use super::follow::follow;
+use super::goal::Goal;
 use super::{KubeadmError, discover, has_failed, nodes};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
@@ -26,6 +27,7 @@ use crate::install::kubeadm::KubeadmDirs;
 use crate::install::objects::{self, text};
 use crate::install::{ca, install, paths, settings};
 use crate::output::{count, errln, say};
+use crate::progress::Follower;
 
 const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
 /// How long a kubelet may take to create the mirror pod of a static pod that has changed.
@@ -117,16 +119,8 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     }
     let api = Api::namespaced(client, &desired.namespace);
     let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
-    let is_done = |status: &AdoptionStatus, all: &EtcdClusterStatus| match status.phase() {
-        // Without a message, the check's pods have left the nodes.
-        Some(AdoptionPhase::Checked) => args.check && all.message.is_empty(),
-        Some(AdoptionPhase::Adopting) => args.check && all.reason.parse::<HoldReason>().is_err(),
-        Some(AdoptionPhase::Adopted) => {
-            args.check || status.nodes.iter().all(|node| node.state == "Adopted")
-        }
-        _ => false,
-    };
-    let status = follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
+    let goal = if args.check { Goal::Check } else { Goal::Adopt };
+    let status = follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await?;
     say!("{}", summary(&status));
     Ok(())
 }
@@ -166,7 +160,7 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
         specs.all(|spec| spec.node_name != node.metadata.name)
     };
     let full = nodes::without_room(client, installed.nodes.iter().filter(is_bare)).await?;
-    let started = clock::instant();
+    let mut follower = Follower::new(MIRROR_POD_DELAY);
     let (members, pods) = loop {
         let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
         let pods = objects::list(pods, "tier=control-plane").await;
@@ -178,11 +172,11 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
             found => all.extend(found.err().into_iter().flatten()),
         }
         let may_pass = full.is_empty() && all.iter().all(NotKubeadm::may_pass);
-        if !may_pass || started.elapsed() >= MIRROR_POD_DELAY {
+        if !may_pass || follower.has_timed_out() {
             let findings = all.iter().map(ToString::to_string).chain(full);
             return Err(InstallError::Checks(findings.collect()).into());
         }
-        clock::sleep(Duration::from_secs(1)).await;
+        follower.pause().await;
     };
     let Some(member) = members.first() else { return Ok(members) };
     for node in discover::bypassing(&pods, member) {

@@ -1,141 +1,224 @@
-//! Prints the operator's progress, one line for each change, until there is an outcome.
+//! Shows the operator's progress until there is an outcome: a checklist on a terminal, otherwise
+//! one line for each change.
 
+use std::cell::RefCell;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_api::cluster::{AdoptionStatus, EtcdClusterStatus};
+use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus, EtcdClusterStatus};
 use etcd_operator_client::clock::{self, Instant};
-use etcd_operator_client::retry::{Pace, is_slow};
+use etcd_operator_client::retry::is_slow;
 use etcd_operator_types::HoldReason;
 use kube::{Api, ResourceExt as _};
 
-use super::KubeadmError;
+use super::goal::{Goal, NodeState, Stage};
+use super::{KubeadmError, has_failed};
 use crate::install::error::describe;
 use crate::output::say;
+use crate::progress::checklist::{Checklist, Frame, Notice};
+use crate::progress::screen::{Screen, redraw};
+use crate::progress::{BlockTimer, Follower};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the operator must be blocked before the command exits. Short blocks clear by
-/// themselves.
-const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(10);
-/// The same for findings, which the nodes report one after the other.
-const FINDINGS_GRACE_PERIOD: Duration = Duration::from_secs(20);
-/// The same while etcd is unreachable, as when its only member restarts.
-const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(120);
-/// After this time without output, the command says what it is waiting for.
-const NORMAL_WAIT: Duration = Duration::from_secs(20);
-
+/// How long a read may take, with its attempts at all API servers.
+const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const NOT_RECONCILED: &str = "Waiting for the controller to reconcile the EtcdCluster; see its log";
 
-/// Waits until `is_done`, which also gets the whole status. API errors are retried, because etcd is being restarted.
+/// Waits until the goal is reached. `requested` is the EtcdCluster as the command has written it.
 pub(super) async fn follow(
     api: &Api<EtcdCluster>,
     requested: &EtcdCluster,
+    goal: Goal,
     timeout: Duration,
-    is_done: impl Fn(&AdoptionStatus, &EtcdClusterStatus) -> bool,
+) -> Result<AdoptionStatus, KubeadmError> {
+    let view = RefCell::new(View {
+        goal,
+        started: clock::instant(),
+        screen: Screen::new(),
+        checklist: Checklist::new(),
+        adoption: requested.status.clone().and_then(|it| it.kubeadm).unwrap_or_default(),
+        notice: None,
+        remark: None,
+    });
+    let result = tokio::select! {
+        result = poll(api, requested, goal, timeout, &view) => result,
+        never = redraw(|| view.borrow().draw()) => match never {},
+    };
+    view.into_inner().close(&result);
+    result
+}
+
+/// API errors are retried, because etcd is being restarted.
+async fn poll(
+    api: &Api<EtcdCluster>,
+    requested: &EtcdCluster,
+    goal: Goal,
+    timeout: Duration,
+    view: &RefCell<View>,
 ) -> Result<AdoptionStatus, KubeadmError> {
     let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
-    let mut progress = Progress::new(requested.status.as_ref().and_then(|it| it.kubeadm.clone()));
-    let mut pace = Pace::new(POLL_INTERVAL);
-    while progress.started.elapsed() < timeout {
-        let response = clock::within(NORMAL_WAIT, api.get_opt(&name)).await;
-        let polled = if let Some(Ok(_)) = response { Ok(()) } else { Err(()) };
-        match response {
+    let (mut follower, mut block) = (Follower::new(timeout), BlockTimer::default());
+    if !view.borrow().screen.is_live() {
+        follower = follower.printing(log_line);
+    }
+    follower.set_waiting_for(NOT_RECONCILED.into());
+    while follower.next_poll().await {
+        let waiting_for = match clock::within(READ_TIMEOUT, api.get_opt(&name)).await {
             Some(Ok(None)) => return Err(KubeadmError::Deleted(name)),
             Some(Ok(Some(EtcdCluster { status: Some(status), .. })))
                 if status.observed_generation >= generation =>
             {
-                progress.show(&status);
-                if let Some(done) = status.kubeadm.as_ref().filter(|it| is_done(it, &status)) {
-                    return Ok(done.clone());
+                view.borrow_mut().show(&status, &mut follower);
+                if let Some(done) = status.kubeadm.clone().filter(|it| goal.is_reached(it, &status))
+                {
+                    return Ok(done);
                 }
-                progress.check_blocked(status)?;
+                let EtcdClusterStatus { reason, message, .. } = status;
+                match block.observe(&reason, clock::instant(), grace_period) {
+                    true if has_failed(&reason) => return Err(KubeadmError::Failed(message)),
+                    true => return Err(KubeadmError::Blocked { reason, message }),
+                    false => message,
+                }
             }
-            Some(Ok(Some(_))) => NOT_RECONCILED.clone_into(&mut progress.message),
+            Some(Ok(Some(_))) => NOT_RECONCILED.into(),
             Some(Err(error)) if !is_slow(&error) => {
-                progress.message = format!("The API fails: {}", describe(&error));
+                follower.back_off();
+                format!("The API fails: {}", describe(&error))
             }
-            Some(Err(_)) | None => "The API is slow to respond".clone_into(&mut progress.message),
-        }
-        if progress.printed_at.elapsed() >= NORMAL_WAIT {
-            progress.print(&progress.message.clone());
-        }
-        pace.wait_after(&polled).await;
-    }
-    Err(KubeadmError::TimedOut(progress.message))
-}
-
-struct Progress {
-    started: Instant,
-    /// What is being waited for.
-    message: String,
-    printed_at: Instant,
-    /// The status that was printed last.
-    shown: AdoptionStatus,
-    blocked: Option<(HoldReason, Instant)>,
-}
-
-impl Progress {
-    fn new(before: Option<AdoptionStatus>) -> Self {
-        Self {
-            started: clock::instant(),
-            message: NOT_RECONCILED.to_owned(),
-            printed_at: clock::instant(),
-            shown: before.unwrap_or_default(),
-            blocked: None,
-        }
-    }
-
-    fn show(&mut self, status: &EtcdClusterStatus) {
-        if let Some(now) = &status.kubeadm {
-            changes(&self.shown, now).iter().for_each(|line| self.print(line));
-            self.shown.clone_from(now);
-        }
-        if !status.message.is_empty() {
-            self.message.clone_from(&status.message);
-        }
-    }
-
-    fn print(&mut self, line: &str) {
-        let seconds = self.started.elapsed().as_secs();
-        say!("{}:{:02}  {line}", seconds / 60, seconds % 60);
-        self.printed_at = clock::instant();
-    }
-
-    fn check_blocked(&mut self, status: EtcdClusterStatus) -> Result<(), KubeadmError> {
-        let hold = status.reason.parse().ok();
-        let same = self.blocked.filter(|(reason, _)| Some(*reason) == hold);
-        self.blocked = same.or(hold.map(|reason| (reason, clock::instant())));
-        let is_blocked = self.blocked.is_some_and(|(reason, since)| match reason {
-            HoldReason::EtcdUnreachable => since.elapsed() >= UNREACHABLE_GRACE_PERIOD,
-            HoldReason::AdoptionRefused => since.elapsed() >= FINDINGS_GRACE_PERIOD,
-            _ => since.elapsed() >= BLOCKED_GRACE_PERIOD,
-        });
-        let EtcdClusterStatus { reason, message, .. } = status;
-        match hold {
-            _ if !is_blocked => Ok(()),
-            Some(HoldReason::AdoptionFailed) => Err(KubeadmError::Failed(message)),
-            _ => Err(KubeadmError::Blocked { reason, message }),
-        }
-    }
-}
-
-/// One line for each event between two statuses.
-fn changes(before: &AdoptionStatus, now: &AdoptionStatus) -> Vec<String> {
-    let backup = now.backup.iter().filter(|_| before.backup != now.backup);
-    let mut lines: Vec<String> = backup.map(|at| format!("Took a backup: {at}")).collect();
-    for node in &now.nodes {
-        let was = before.nodes.iter().find(|it| it.name == node.name).map(|it| it.state.as_str());
-        let event = match (was, node.state.as_str()) {
-            (Some(was), is) if was == is => continue,
-            (_, "Adopting") => "taking over from kubeadm's pod",
-            (_, "Adopted") => "the operator runs the member",
-            (_, "Releasing") => "starting kubeadm's pod",
-            (Some("Adopting" | "Adopted" | "Outdated" | "Releasing"), "Kubeadm") => {
-                "kubeadm's pod runs the member"
+            Some(Err(_)) | None => {
+                follower.back_off();
+                "The API is slow to respond".into()
             }
-            _ => continue,
         };
-        lines.push(format!("{}: {event}", node.name));
+        if !waiting_for.is_empty() {
+            view.borrow_mut().remark = Some(waiting_for.clone());
+            follower.set_waiting_for(waiting_for);
+        }
     }
-    lines
+    Err(KubeadmError::TimedOut(follower.waiting_for().to_owned()))
+}
+
+/// How long the operator must be blocked before the command exits.
+fn grace_period(reason: HoldReason) -> Duration {
+    Duration::from_secs(match reason {
+        // etcd is unreachable while its only member restarts.
+        HoldReason::EtcdUnreachable => 120,
+        // The nodes report their findings one after the other.
+        HoldReason::AdoptionRefused => 20,
+        _ => 10,
+    })
+}
+
+fn log_line(elapsed: Duration, text: &str) {
+    say!("{}:{:02}  {text}", elapsed.as_secs() / 60, elapsed.as_secs() % 60);
+}
+
+/// What the command shows.
+struct View {
+    goal: Goal,
+    started: Instant,
+    screen: Screen,
+    checklist: Checklist<Stage>,
+    adoption: AdoptionStatus,
+    notice: Option<Notice>,
+    remark: Option<String>,
+}
+
+impl View {
+    fn show(&mut self, status: &EtcdClusterStatus, follower: &mut Follower) {
+        (self.notice, self.remark) = (Notice::blocked(status), None);
+        let Some(adoption) = &status.kubeadm else { return };
+        if let Some(backup) = &adoption.backup
+            && adoption.backup != self.adoption.backup
+        {
+            let line = format!("Took a backup: {backup}");
+            if self.screen.is_live() {
+                self.screen.print_above(&line);
+            }
+            follower.print(&line);
+        }
+        node_changes(&self.adoption.nodes, &adoption.nodes).for_each(|line| follower.print(&line));
+        self.checklist.enter(self.started.elapsed(), self.goal.stage(adoption));
+        self.adoption.clone_from(adoption);
+    }
+
+    fn draw(&self) {
+        let now = self.started.elapsed();
+        let stages = self.goal.stages().iter();
+        let member =
+            |node: &AdoptedNode| (node.name.clone(), NodeState::of(node).describe().into());
+        self.screen.draw(&Frame {
+            now,
+            stages: stages
+                .map(|(stage, title)| (*title, self.checklist.mark(now, *stage)))
+                .collect(),
+            members: self.adoption.nodes.iter().map(member).collect(),
+            notice: self.notice.clone(),
+            remark: self.remark.clone(),
+        });
+    }
+
+    /// Draws the last frame.
+    fn close(mut self, result: &Result<AdoptionStatus, KubeadmError>) {
+        if result.is_ok() {
+            self.checklist.complete(self.started.elapsed());
+        }
+        self.draw();
+    }
+}
+
+/// One line for each member that has begun or finished to change hands.
+fn node_changes(before: &[AdoptedNode], now: &[AdoptedNode]) -> impl Iterator<Item = String> {
+    now.iter().filter_map(|node| {
+        let was = before.iter().find(|it| it.name == node.name).map(NodeState::of);
+        let state = NodeState::of(node);
+        let is_event = match state {
+            NodeState::Adopting | NodeState::Adopted | NodeState::Releasing => was != Some(state),
+            NodeState::Kubeadm => was.is_some_and(NodeState::is_operators),
+            NodeState::Outdated | NodeState::Unsupported | NodeState::Unknown => false,
+        };
+        is_event.then(|| format!("{}: {}", node.name, state.describe()))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn adoption(phase: &str, states: &str) -> AdoptionStatus {
+        let node = |(index, state): (usize, &str)| AdoptedNode {
+            name: format!("cp{}", index + 1),
+            state: state.into(),
+            image: String::new(),
+        };
+        let nodes = states.split_whitespace().enumerate().map(node).collect();
+        AdoptionStatus { phase: phase.into(), nodes, ..AdoptionStatus::default() }
+    }
+
+    #[test]
+    fn only_a_change_of_hands_is_logged() {
+        let before = adoption("", "Kubeadm Releasing Unknown Adopted Adopted");
+        let now = adoption("", "Adopting Kubeadm Kubeadm Adopted FromANewerRelease");
+        assert_eq!(
+            Vec::from_iter(node_changes(&before.nodes, &now.nodes)),
+            ["cp1: taking over from kubeadm's pod", "cp2: kubeadm's pod runs the member"]
+        );
+    }
+
+    #[test]
+    fn the_stage_and_the_end_follow_from_the_status() {
+        for (goal, phase, states, stage, is_reached) in [
+            (Goal::Check, "Checking", "Kubeadm", Stage::Check, false),
+            (Goal::Check, "Checked", "Kubeadm", Stage::Check, true),
+            (Goal::Adopt, "Checked", "Kubeadm", Stage::Check, false),
+            (Goal::Adopt, "Adopting", "Adopting Kubeadm", Stage::TakeOver, false),
+            (Goal::Adopt, "Adopted", "Adopted Outdated", Stage::TakeOver, false),
+            (Goal::Adopt, "Adopted", "Adopted Adopted", Stage::TakeOver, true),
+            (Goal::Release, "Releasing", "Kubeadm Adopted", Stage::GiveBack, false),
+            (Goal::Release, "Released", "Kubeadm Kubeadm", Stage::CleanUp, true),
+        ] {
+            let adoption = adoption(phase, states);
+            let reached = goal.is_reached(&adoption, &EtcdClusterStatus::default());
+            assert!(goal.stage(&adoption) == stage && reached == is_reached, "{phase} {states}");
+        }
+    }
 }

@@ -3,6 +3,7 @@
 pub mod adopt;
 mod discover;
 mod follow;
+mod goal;
 mod local;
 mod nodes;
 pub mod release;

@@ -4,16 +4,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
-use etcd_operator_client::clock;
-use etcd_operator_types::AdoptionPhase;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::follow::follow;
+use super::goal::Goal;
 use super::local::LocalArgs;
 use super::{KubeadmError, has_failed};
 use crate::install::args::Connection;
@@ -21,7 +19,8 @@ use crate::install::error::InstallError;
 use crate::install::installed::Installed;
 use crate::install::objects::{self, text};
 use crate::install::uninstall;
-use crate::output::say;
+use crate::output::{errln, say};
+use crate::progress::Follower;
 
 /// How long the kubelets may take to delete the mirror pods of the keepers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -96,8 +95,7 @@ async fn release_cluster(
     let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
     let cluster = api.patch(name, &PatchParams::default(), &patch).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
-    let is_done = |status: &AdoptionStatus, _: &_| status.phase() == Some(AdoptionPhase::Released);
-    follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
+    follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
     Ok(())
@@ -122,17 +120,15 @@ async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallE
 }
 
 async fn await_cleanup(client: &Client) -> Result<Installed, KubeadmError> {
-    let started = clock::instant();
-    loop {
+    let mut follower = Follower::new(CLEANUP_TIMEOUT)
+        .every(Duration::from_secs(1))
+        .printing(|_, text| errln!("Still waiting: {text}"));
+    follower.set_waiting_for("some EtcdMembers or their pods still exist".into());
+    while follower.next_poll().await {
         let installed = Installed::read(client, None).await?;
         if !installed.has_members() || !installed.clusters.is_empty() {
             return Ok(installed);
         }
-        if started.elapsed() > CLEANUP_TIMEOUT {
-            return Err(KubeadmError::TimedOut(
-                "some EtcdMembers or their pods still exist".into(),
-            ));
-        }
-        clock::sleep(Duration::from_secs(1)).await;
     }
+    Err(KubeadmError::TimedOut(follower.waiting_for().to_owned()))
 }

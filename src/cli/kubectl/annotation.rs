@@ -6,7 +6,6 @@ use serde_json::json;
 
 use super::error::KubectlError;
 use super::session::Session;
-use super::wait::Progress;
 
 /// Sets an annotation of an EtcdCluster, or removes it if `value` is `None`.
 pub(super) async fn annotate(
@@ -21,16 +20,13 @@ pub(super) async fn annotate(
     patched.map(drop).map_err(|error| session.explain("etcdclusters", error))
 }
 
-/// Reads a request's progress from the status. An API error counts as pending, so it is retried.
-pub(super) async fn poll_status<T>(
+/// Reads the status, which tells the progress of a request.
+pub(super) async fn read_status(
     session: &Session,
     cluster: &str,
-    progress: impl FnOnce(&EtcdClusterStatus) -> Progress<T>,
-) -> Progress<T> {
-    match session.api::<EtcdCluster>().get(cluster).await {
-        Ok(cluster) => progress(&cluster.status.unwrap_or_default()),
-        Err(error) => Progress::Pending(session.explain("etcdclusters", error).to_string()),
-    }
+) -> Result<EtcdClusterStatus, KubectlError> {
+    let cluster = session.api::<EtcdCluster>().get(cluster).await;
+    Ok(cluster.map_err(|error| session.explain("etcdclusters", error))?.status.unwrap_or_default())
 }
 
 /// Describes the operator's other work, all of which takes precedence over a request.
@@ -44,6 +40,7 @@ pub(super) mod tests {
     use serde_json::Value;
 
     use super::*;
+    use crate::kubectl::wait::Operation;
 
     pub(crate) fn status(
         leader: u32,
@@ -72,8 +69,8 @@ pub(super) mod tests {
         serde_json::from_value(status).unwrap()
     }
 
-    pub(crate) fn assert_pending<T: std::fmt::Debug>(progress: Progress<T>, expected: &str) {
-        let Progress::Pending(text) = &progress else { panic!("{progress:?}") };
+    pub(crate) fn assert_pending<T: std::fmt::Debug>(progress: Operation<T>, expected: &str) {
+        let Operation::Pending(text) = &progress else { panic!("{progress:?}") };
         assert_eq!(text, expected);
     }
 }

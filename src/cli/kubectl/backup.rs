@@ -16,7 +16,7 @@ use super::error::KubectlError;
 use super::format::{age, name_suffix, print_json};
 use super::session::Session;
 use super::verdict::Verdict;
-use super::wait::{Progress, WAITING_FOR_CONTROLLER, follow};
+use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
 use crate::links::BACKUP;
 use crate::output::{Format, Output, errln, print, size, table};
 
@@ -58,16 +58,19 @@ impl Take {
                 error => session.explain("etcdbackups", error),
             },
         )?;
-        let poll = async || match api.get_opt(&name).await {
-            Ok(Some(backup)) => Ok(match progress(&backup) {
-                Progress::Pending(text) => Progress::Pending(format!("{name}: {text}")),
-                Progress::Done(verdict) => Progress::Done((verdict, backup)),
-            }),
-            Ok(None) => Err(KubectlError::BackupDeleted(name.clone())),
-            // The backup continues. etcd may be electing a leader.
-            Err(error) => Ok(Progress::Pending(session.explain("etcdbackups", error).to_string())),
+        let poll = async || {
+            let backup = api.get_opt(&name).await;
+            let Some(backup) = backup.map_err(|error| session.explain("etcdbackups", error))?
+            else {
+                return Ok(Operation::Done(Err(KubectlError::BackupDeleted(name.clone()))));
+            };
+            Ok(match progress(&backup) {
+                Operation::Pending(text) => Operation::Pending(format!("{name}: {text}")),
+                Operation::Done(verdict) => Operation::Done(Ok((verdict, backup))),
+            })
         };
-        let Some((verdict, backup)) = follow(Duration::from_secs(self.timeout), poll).await? else {
+        let finished = follow(Duration::from_secs(self.timeout), poll).await;
+        let Some((verdict, backup)) = finished.transpose()? else {
             errln!(
                 "{name} is still in progress after {}s; follow it with `kubectl etcd backups`",
                 self.timeout
@@ -80,16 +83,16 @@ impl Take {
 }
 
 /// The progress of a one-time backup.
-fn progress(backup: &EtcdBackup) -> Progress<Verdict> {
+fn progress(backup: &EtcdBackup) -> Operation<Verdict> {
     let status = backup.status.clone().unwrap_or_default();
     if let Some(run) = status.run {
         let at = run.node.map(|node| format!(" on {node}")).unwrap_or_default();
-        return Progress::Pending(format!("saving and verifying the backup{at}"));
+        return Operation::Pending(format!("saving and verifying the backup{at}"));
     }
     match (status.reason.as_str(), status.succeeded) {
-        ("", _) => Progress::Pending(WAITING_FOR_CONTROLLER.into()),
-        (_, true) => Progress::Done(Verdict::Healthy),
-        (_, false) => Progress::Done(Verdict::Unhealthy),
+        ("", _) => Operation::Pending(WAITING_FOR_CONTROLLER.into()),
+        (_, true) => Operation::Done(Verdict::Healthy),
+        (_, false) => Operation::Done(Verdict::Unhealthy),
     }
 }
 
@@ -236,25 +239,25 @@ mod tests {
     fn a_backup_is_done_once_verified_or_failed_but_not_during_a_retry() {
         let progress_of = |status: Value| progress(&backup("b", json!(null), status));
         assert!(
-            matches!(progress_of(json!(null)), Progress::Pending(text) if text.contains("waiting \
+            matches!(progress_of(json!(null)), Operation::Pending(text) if text.contains("waiting \
                 for the controller"))
         );
         let run = json!({"id": "r", "due": "2026-01-01T00:00:00Z", "node": "cp2"});
         assert_eq!(
             progress_of(json!({"run": run})),
-            Progress::Pending("saving and verifying the backup on cp2".into())
+            Operation::Pending("saving and verifying the backup on cp2".into())
         );
         assert_eq!(
             progress_of(json!({"succeeded": true, "reason": "FewerCopies"})),
-            Progress::Done(Verdict::Healthy)
+            Operation::Done(Verdict::Healthy)
         );
         assert_eq!(
             progress_of(json!({"succeeded": false, "reason": "NoRoom"})),
-            Progress::Done(Verdict::Unhealthy)
+            Operation::Done(Verdict::Unhealthy)
         );
         assert!(matches!(
             progress_of(json!({"succeeded": false, "reason": "NoRoom", "run": run})),
-            Progress::Pending(_)
+            Operation::Pending(_)
         ));
     }
 

@@ -11,11 +11,11 @@ use k8s_openapi::api::events::v1::Event;
 use kube::ResourceExt;
 use kube::api::ListParams;
 
-use super::annotation::{annotate, other_work, poll_status};
+use super::annotation::{annotate, other_work, read_status};
 use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
-use super::wait::{Progress, follow};
+use super::wait::{Operation, follow};
 use super::{lease, members};
 use crate::output::{Format, errln};
 
@@ -48,9 +48,8 @@ impl Defrag {
         // one.
         let requested = lease::controller_time(session).await?.ok_or(KubectlError::NoController)?;
         annotate(session, &name, DEFRAGMENT, Some(&requested.to_string())).await?;
-        let poll =
-            async || Ok(poll_status(session, &name, |status| progress(status, requested)).await);
-        let Some(states) = follow(Duration::from_secs(self.timeout), poll).await? else {
+        let poll = async || Ok(progress(&read_status(session, &name).await?, requested));
+        let Some(states) = follow(Duration::from_secs(self.timeout), poll).await else {
             errln!(
                 "the defragmentation is still in progress after {}s, and continues",
                 self.timeout
@@ -68,7 +67,7 @@ impl Defrag {
 
 /// Done once every member has been defragmented since the request, and the cluster is healthy and
 /// idle.
-fn progress(status: &EtcdClusterStatus, requested: Timestamp) -> Progress<Vec<MemberState>> {
+fn progress(status: &EtcdClusterStatus, requested: Timestamp) -> Operation<Vec<MemberState>> {
     let is_done = |state: &MemberState| {
         state.last_defragmentation_time.as_deref().and_then(Timestamp::parse) >= Some(requested)
     };
@@ -78,14 +77,14 @@ fn progress(status: &EtcdClusterStatus, requested: Timestamp) -> Progress<Vec<Me
     let other_work = other_work(status);
     let is_idle = other_work.is_none() && status.intent.is_none();
     if pending.is_empty() && is_idle && states.iter().all(|state| state.healthy) {
-        return Progress::Done(states.clone());
+        return Operation::Done(states.clone());
     }
     let text = if pending.is_empty() {
         "waiting for the last defragmentation to finish".to_owned()
     } else {
         format!("to be defragmented: {} ({PRECONDITIONS})", pending.join(", "))
     };
-    Progress::Pending(other_work.map_or_else(|| text.clone(), |work| format!("{text}; {work}")))
+    Operation::Pending(other_work.map_or_else(|| text.clone(), |work| format!("{text}; {work}")))
 }
 
 /// The messages of the Events that report a failed defragmentation.
@@ -155,7 +154,7 @@ mod tests {
         let progress_at =
             |times, overrides: Value| progress(&status(1, times, &overrides), REQUESTED);
         assert!(matches!(progress_at([since; 3], json!({
-            })), Progress::Done(states) if states.len() == 3));
+            })), Operation::Done(states) if states.len() == 3));
         assert_pending(
             progress_at([since, before, None], json!({})),
             &format!("to be defragmented: cp2, cp3 ({PRECONDITIONS})"),

@@ -9,11 +9,11 @@ use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_types::names::LEADER;
 use kube::ResourceExt;
 
-use super::annotation::{annotate, other_work, poll_status};
+use super::annotation::{annotate, other_work, read_status};
 use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
-use super::wait::{Progress, follow};
+use super::wait::{Operation, follow};
 use crate::output::errln;
 
 /// How long to retry removing the annotation. etcd may be electing a leader.
@@ -42,23 +42,20 @@ impl MoveLeader {
             return Err(KubectlError::NoHealthyVoter { node: self.node, cluster: name });
         }
         annotate(session, &name, LEADER, Some(node)).await?;
-        let poll = async || Ok(poll_status(session, &name, |status| progress(status, node)).await);
+        let poll = async || Ok(progress(&read_status(session, &name).await?, node));
         let moved = tokio::select! {
             moved = follow(Duration::from_secs(self.timeout), poll) => moved,
-            () = shutdown_signal() => Ok(None),
+            () = shutdown_signal() => None,
         };
         // The request is not permanent: from now on etcd elects its leader freely again.
-        let removed = follow(CLEANUP_TIMEOUT, async || {
-            let result = annotate(session, &name, LEADER, None).await;
-            Ok(result.map_or_else(|error| Progress::Pending(error.to_string()), Progress::Done))
-        });
-        if removed.await?.is_none() {
+        let remove = async || annotate(session, &name, LEADER, None).await.map(Operation::Done);
+        if follow(CLEANUP_TIMEOUT, remove).await.is_none() {
             errln!(
                 "could not remove the annotation {LEADER} from EtcdCluster {name}; the operator \
                  keeps moving leadership to {node} until it is removed"
             );
         }
-        if moved?.is_some() {
+        if moved.is_some() {
             errln!("{node} is the leader");
             Ok(Verdict::Healthy)
         } else {
@@ -68,11 +65,11 @@ impl MoveLeader {
     }
 }
 
-fn progress(status: &EtcdClusterStatus, node: &str) -> Progress<()> {
+fn progress(status: &EtcdClusterStatus, node: &str) -> Operation<()> {
     if status.member_states.iter().any(|state| state.leader && state.node == node) {
-        return Progress::Done(());
+        return Operation::Done(());
     }
-    Progress::Pending(other_work(status).unwrap_or_else(|| WAITING.into()))
+    Operation::Pending(other_work(status).unwrap_or_else(|| WAITING.into()))
 }
 
 #[cfg(test)]
@@ -84,7 +81,7 @@ mod tests {
 
     #[test]
     fn the_transfer_is_done_once_the_member_is_the_leader() {
-        assert_eq!(progress(&status(2, [None; 3], &json!({})), "cp2"), Progress::Done(()));
+        assert_eq!(progress(&status(2, [None; 3], &json!({})), "cp2"), Operation::Done(()));
         assert_pending(progress(&status(2, [None; 3], &json!({})), "cp3"), WAITING);
         let busy = json!({"reason": "MemberDown", "message": "cp1 is down"});
         assert_pending(

@@ -18,7 +18,7 @@ use super::error::KubectlError;
 use super::format::{age, name_suffix};
 use super::session::Session;
 use super::verdict::Verdict;
-use super::wait::{Progress, WAITING_FOR_CONTROLLER, follow};
+use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
 use crate::output::errln;
 
 /// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
@@ -86,7 +86,7 @@ impl Restore {
         );
         let poll = async || Ok(poll(session, &created, &cluster).await);
         let outcome = tokio::select! {
-            outcome = follow(Duration::from_secs(self.timeout), poll) => outcome?,
+            outcome = follow(Duration::from_secs(self.timeout), poll) => outcome,
             () = shutdown_signal() => None,
         };
         match outcome {
@@ -148,7 +148,7 @@ fn check_ready(cluster: EtcdCluster, namespace: &str) -> Result<(), KubectlError
     Ok(())
 }
 
-async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Progress<Outcome> {
+async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Operation<Outcome> {
     let restore = session.api::<EtcdRestore>().get_opt(&created.name_any()).await;
     // When the datastore is restored, the EtcdRestore is lost with all other writes since the
     // backup. Only the EtcdCluster shows the result then.
@@ -163,7 +163,7 @@ async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Progre
             progress(&restore_id(created), restore.as_ref(), cluster.as_ref(), data)
         }
         (Err(error), _) | (_, Err(error)) => {
-            Progress::Pending(match session.explain("etcdrestores", error) {
+            Operation::Pending(match session.explain("etcdrestores", error) {
                 KubectlError::Unreachable { .. } | KubectlError::Slow(_) => {
                     "the Kubernetes API does not respond, which is expected while its data is \
                      replaced"
@@ -253,25 +253,25 @@ fn progress(
     restore: Option<&EtcdRestore>,
     cluster: Option<&EtcdCluster>,
     data: ApiData,
-) -> Progress<Outcome> {
+) -> Operation<Outcome> {
     let is_restored = cluster
         .and_then(|cluster| cluster.status.as_ref())
         .is_some_and(|status| status.restored.iter().any(|one| one == id));
     let status = restore.map(|restore| restore.status.clone().unwrap_or_default());
     match status {
-        _ if is_restored => Progress::Done(Outcome::Restored),
+        _ if is_restored => Operation::Done(Outcome::Restored),
         Some(status) if status.phase() == Some(RestorePhase::Failed) => {
-            Progress::Done(Outcome::Abandoned(format!("{}: {}", status.reason, status.message)))
+            Operation::Done(Outcome::Abandoned(format!("{}: {}", status.reason, status.message)))
         }
         Some(status) if status.reason.is_empty() => {
-            Progress::Pending(WAITING_FOR_CONTROLLER.into())
+            Operation::Pending(WAITING_FOR_CONTROLLER.into())
         }
-        Some(status) => Progress::Pending(format!("{}: {}", status.reason, status.message)),
-        None if data == ApiData::Original => Progress::Done(Outcome::Abandoned(
+        Some(status) => Operation::Pending(format!("{}: {}", status.reason, status.message)),
+        None if data == ApiData::Original => Operation::Done(Outcome::Abandoned(
             "the restore was cancelled; nothing was changed".into(),
         )),
-        None => Progress::Pending(
-            "the API has the data of the backup; waiting for the controller to adopt the cluster"
+        None => Operation::Pending(
+            "the API has the data of the backup; waiting for the controller to resume its work"
                 .into(),
         ),
     }
@@ -398,11 +398,11 @@ mod tests {
         );
         assert_eq!(
             progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), ApiData::Restored),
-            Progress::Done(Outcome::Restored)
+            Operation::Done(Outcome::Restored)
         );
         assert_eq!(
             progress("r-1", Some(&failed), Some(&cluster(&[])), ApiData::Original),
-            Progress::Done(Outcome::Abandoned("RestoreFailed: no room".into()))
+            Operation::Done(Outcome::Abandoned("RestoreFailed: no room".into()))
         );
         let pending_text = |restore: Option<&EtcdRestore>| match progress(
             "r-1",
@@ -410,7 +410,7 @@ mod tests {
             Some(&cluster(&["r-0"])),
             if restore.is_some() { ApiData::Original } else { ApiData::Restored },
         ) {
-            Progress::Pending(text) => text,
+            Operation::Pending(text) => text,
             done => panic!("{done:?}"),
         };
         assert_eq!(pending_text(Some(&running)), "Restoring: the data is replaced");
@@ -419,7 +419,9 @@ mod tests {
         );
         assert!(pending_text(None).starts_with("the API has the data of the backup"));
         let cancelled = progress("r-1", None, Some(&cluster(&["r-0"])), ApiData::Original);
-        assert!(matches!(cancelled, Progress::Done(Outcome::Abandoned(why)) if why.contains("was \
-                cancelled")));
+        assert!(
+            matches!(cancelled, Operation::Done(Outcome::Abandoned(why)) if why.contains("was \
+                cancelled"))
+        );
     }
 }

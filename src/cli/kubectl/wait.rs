@@ -2,13 +2,9 @@
 
 use std::time::Duration;
 
-use etcd_operator_client::clock;
-use etcd_operator_client::retry::Pace;
-
 use super::error::KubectlError;
 use crate::output::errln;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+use crate::progress::Follower;
 
 /// Shown until an object has a status.
 pub(super) const WAITING_FOR_CONTROLLER: &str =
@@ -16,32 +12,28 @@ pub(super) const WAITING_FOR_CONTROLLER: &str =
 
 /// The state of an operation that a command waits for.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress<T> {
+pub(super) enum Operation<T> {
     /// With a description for the user.
     Pending(String),
     Done(T),
 }
 
-/// Polls for up to `timeout` and prints each change. Returns `None` on timeout.
+/// Polls for up to `timeout`, and prints each change. Returns `None` on timeout. An error of `poll`
+/// is printed and retried, because the operation continues, and etcd may be electing a leader.
 pub(super) async fn follow<T>(
     timeout: Duration,
-    mut poll: impl AsyncFnMut() -> Result<Progress<T>, KubectlError>,
-) -> Result<Option<T>, KubectlError> {
-    let started = clock::instant();
-    let mut printed = String::new();
-    let mut pace = Pace::new(POLL_INTERVAL);
-    loop {
-        match poll().await? {
-            Progress::Done(outcome) => return Ok(Some(outcome)),
-            Progress::Pending(text) if text == printed => {}
-            Progress::Pending(text) => {
-                errln!("{text}");
-                printed = text;
+    mut poll: impl AsyncFnMut() -> Result<Operation<T>, KubectlError>,
+) -> Option<T> {
+    let mut follower = Follower::new(timeout).printing(|_, text| errln!("{text}"));
+    while follower.next_poll().await {
+        match poll().await {
+            Ok(Operation::Done(outcome)) => return Some(outcome),
+            Ok(Operation::Pending(text)) => follower.show(text),
+            Err(error) => {
+                follower.show(error.to_string());
+                follower.back_off();
             }
         }
-        if started.elapsed() >= timeout {
-            return Ok(None);
-        }
-        pace.wait().await;
     }
+    None
 }

@@ -8,12 +8,14 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
 use futures::future::BoxFuture;
 
 use super::error::PivotError;
+use crate::progress::screen::Screen;
 
 /// How long a call of the program may take.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -50,25 +52,29 @@ pub trait BootCommand: Send + Sync {
     fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), BootCommandError>>;
 }
 
-/// A failed call of the program. `call` is its command line.
+/// Why a call of the program failed.
 #[derive(Debug, thiserror::Error)]
 enum ProgramError {
-    #[error("{call}: cannot be run: {source}")]
-    Spawn { call: String, source: io::Error },
-    #[error("{call}: {source}")]
-    Wait { call: String, source: io::Error },
-    #[error("{call}: {status}")]
-    Failed { call: String, status: ExitStatus },
-    #[error("{call}: timed out after {}s", CALL_TIMEOUT.as_secs())]
-    TimedOut { call: String },
+    #[error("cannot be run: {0}")]
+    Spawn(#[source] io::Error),
+    #[error(transparent)]
+    Wait(#[from] io::Error),
+    #[error("{0}")]
+    Failed(ExitStatus),
+    #[error("timed out after {}s", CALL_TIMEOUT.as_secs())]
+    TimedOut,
 }
 
 /// The program of `--boot-command`.
-pub(super) struct Program(PathBuf);
+pub(super) struct Program {
+    path: PathBuf,
+    /// The program writes to the terminal too.
+    screen: Arc<Screen>,
+}
 
 impl Program {
     /// Checks that the file is executable.
-    pub(super) fn at(path: &Path) -> Result<Self, PivotError> {
+    pub(super) fn at(path: &Path, screen: Arc<Screen>) -> Result<Self, PivotError> {
         use std::os::unix::fs::PermissionsExt as _;
         let usage = |why: &str| {
             PivotError::Usage(format!(
@@ -83,12 +89,11 @@ impl Program {
         if !metadata.is_file() || metadata.permissions().mode() & 0o111 == 0 {
             return Err(usage("it is not executable"));
         }
-        Ok(Self(program))
+        Ok(Self { path: program, screen })
     }
 
     async fn run(&self, verb: Verb) -> Result<(), ProgramError> {
-        let call = format!("{} {}", self.0.display(), verb.as_str());
-        let mut child = tokio::process::Command::new(&self.0)
+        let mut child = tokio::process::Command::new(&self.path)
             .arg(verb.as_str())
             .stdin(Stdio::null())
             .stdout(Stdio::from(std::io::stderr()))
@@ -97,14 +102,13 @@ impl Program {
             // receive it.
             .process_group(0)
             .spawn()
-            .map_err(|source| ProgramError::Spawn { call: call.clone(), source })?;
-        match clock::within(CALL_TIMEOUT, child.wait()).await {
-            Some(Ok(status)) if status.success() => Ok(()),
-            Some(Ok(status)) => Err(ProgramError::Failed { call, status }),
-            Some(Err(source)) => Err(ProgramError::Wait { call, source }),
+            .map_err(ProgramError::Spawn)?;
+        match clock::within(CALL_TIMEOUT, child.wait()).await.transpose()? {
+            Some(status) if status.success() => Ok(()),
+            Some(status) => Err(ProgramError::Failed(status)),
             None => {
                 let _ = child.start_kill();
-                Err(ProgramError::TimedOut { call })
+                Err(ProgramError::TimedOut)
             }
         }
     }
@@ -112,7 +116,10 @@ impl Program {
 
 impl BootCommand for Program {
     fn call(&self, verb: Verb) -> BoxFuture<'_, Result<(), BootCommandError>> {
-        Box::pin(async move { Ok(self.run(verb).await?) })
+        Box::pin(async move {
+            let result = self.screen.suspend(self.run(verb)).await;
+            Ok(result.map_err(|why| format!("{} {}: {why}", self.path.display(), verb.as_str()))?)
+        })
     }
 }
 

@@ -1,31 +1,33 @@
-//! The EtcdCluster that the command creates, adopts, pauses or deletes.
+//! The EtcdCluster that the command creates, updates, pauses or deletes.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_api::cluster::{
     CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy,
+    default_version,
 };
 use etcd_operator_api::member::{EtcdMember, Role, boot_name};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
-use kube::api::{DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
 use kube::{Api, Client, ResourceExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::args::PivotArgs;
 use super::error::PivotError;
 use super::outcome::{Outcome, is_boot_removed, is_boot_stopped};
-use etcd_operator_client::clock;
+use crate::progress::Follower;
 
-/// How long the controller may take to observe `holdBootRemoval`, and how often that is checked.
+/// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The number of members without `--size`.
 const DEFAULT_SIZE: i32 = 3;
 
-/// Creates the EtcdCluster, or adopts an existing one. Returns the generation whose status counts.
-pub(super) async fn create_or_adopt(
+/// Creates the EtcdCluster, or updates an existing one. Returns the first generation whose status
+/// belongs to this run.
+pub(super) async fn create_or_update(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
 ) -> Result<i64, PivotError> {
@@ -50,24 +52,21 @@ pub(super) async fn create_or_adopt(
                 return Ok(created.map_err(api_error)?.metadata.generation.unwrap_or(0));
             }
         }
-        return adopt(api, args, &api.get(&args.name).await.map_err(api_error)?).await;
+        return update(api, args, &api.get(&args.name).await.map_err(api_error)?).await;
     };
-    adopt(api, args, &found).await
+    update(api, args, &found).await
 }
 
-async fn adopt(
+async fn update(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
     found: &EtcdCluster,
 ) -> Result<i64, PivotError> {
-    let new_endpoint = check_adoptable(args, found)?;
+    let new_endpoint = check_existing(args, found)?;
     if is_boot_removed(found) {
-        // After a restore the status is stale. This change has no effect any more, but forces a
-        // fresh status.
-        let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
-        api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
-            .await
-            .map_err(api_error)?;
+        // After a restore the status is stale. Setting this field has no effect once boot etcd is
+        // removed, but the new generation makes the controller write a fresh status.
+        patch(api, &args.name, json!({"holdBootRemoval": true})).await.map_err(api_error)?;
     }
     // Resume after a timeout or a check.
     let mut hosted =
@@ -78,17 +77,19 @@ async fn adopt(
             new_endpoint.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))),
         );
     }
-    let patch = json!({"spec": {"selfHosted": hosted}});
-    let patched = api
-        .patch(&args.name, &PatchParams::default(), &Patch::Merge(patch))
-        .await
-        .map_err(api_error)?;
+    let patched = patch(api, &args.name, hosted).await.map_err(api_error)?;
     Ok(patched.metadata.generation.unwrap_or(0))
+}
+
+/// Changes fields of `spec.selfHosted`.
+async fn patch(api: &Api<EtcdCluster>, name: &str, fields: Value) -> kube::Result<EtcdCluster> {
+    let patch = Patch::Merge(json!({"spec": {"selfHosted": fields}}));
+    api.patch(name, &PatchParams::default(), &patch).await
 }
 
 /// Checks that the flags fit the existing EtcdCluster. Returns the boot endpoint if it is to be
 /// changed.
-fn check_adoptable<'a>(
+fn check_existing<'a>(
     args: &'a PivotArgs,
     found: &EtcdCluster,
 ) -> Result<Option<&'a String>, PivotError> {
@@ -160,29 +161,25 @@ pub(super) async fn is_removed_while_running(
 
 /// A flag that differs from the existing EtcdCluster must not be ignored silently.
 fn check_flags_match(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), PivotError> {
-    let size = args
-        .size
-        .filter(|size| *size != spec.size)
-        .map(|size| ("--size", "spec.size", spec.size.to_string(), size.to_string()));
-    let plain = |version: &String| version.trim_start_matches('v').to_owned();
-    let version =
-        args.etcd_version.as_ref().map(plain).filter(|version| version != spec.plain_version());
-    let version = version.map(|version| {
-        ("--etcd-version", "spec.version", spec.version.clone(), format!("\"{version}\""))
-    });
-    let repository = args.repository.clone().filter(|repository| *repository != spec.repository);
-    let repository = repository.map(|own| {
-        ("--repository", "spec.repository", spec.repository.clone(), format!("\"{own}\""))
-    });
-    if let Some((flag, field, has, wanted)) = size.or(version).or(repository) {
-        let path = field.trim_start_matches("spec.");
-        return Err(PivotError::Refused(format!(
-            "EtcdCluster {name} exists with {field} {has:?}, so {flag} has no effect; omit it, or \
-             change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p \
-             '{{\"spec\":{{\"{path}\":{wanted}}}}}'",
+    let differs = |flag: &str, field: &str, has: &str, wanted: Value| {
+        Err(PivotError::Refused(format!(
+            "EtcdCluster {name} exists with spec.{field} {has:?}, so {flag} has no effect; omit \
+             it, or change the object: kubectl -n {namespace} patch etcd {name} --type=merge -p \
+             '{patch}'",
             name = args.name,
             namespace = args.namespace,
-        )));
+            patch = json!({"spec": {field: wanted}}),
+        )))
+    };
+    if let Some(size) = args.size.filter(|size| *size != spec.size) {
+        return differs("--size", "size", &spec.size.to_string(), json!(size));
+    }
+    let version = args.etcd_version.as_deref().map(|version| version.trim_start_matches('v'));
+    if let Some(version) = version.filter(|version| *version != spec.plain_version()) {
+        return differs("--etcd-version", "version", &spec.version, json!(version));
+    }
+    if let Some(repository) = args.repository.as_ref().filter(|it| **it != spec.repository) {
+        return differs("--repository", "repository", &spec.repository, json!(repository));
     }
     match &args.ca_secret {
         Some(secret) if secret != spec.ca_secret() => Err(PivotError::Refused(format!(
@@ -197,12 +194,11 @@ fn check_flags_match(args: &PivotArgs, spec: &EtcdClusterSpec) -> Result<(), Piv
 
 /// The EtcdMembers of the cluster.
 pub(super) async fn members(
-    args: &PivotArgs,
-    client: Client,
+    api: &Api<EtcdMember>,
+    cluster: &str,
 ) -> Result<Vec<EtcdMember>, PivotError> {
-    let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
-    let selector = format!("{CLUSTER_LABEL}={}", args.name);
-    Ok(members.list(&ListParams::default().labels(&selector)).await.map_err(api_error)?.items)
+    let selector = ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
+    Ok(api.list(&selector).await.map_err(api_error)?.items)
 }
 
 /// The node, name, result and message of a preflight check.
@@ -210,29 +206,18 @@ pub(super) type CheckResult = [String; 4];
 
 /// The preflight checks that the agents reported.
 pub(super) async fn checks(
-    args: &PivotArgs,
-    client: Client,
+    api: &Api<EtcdMember>,
+    cluster: &str,
 ) -> Result<Vec<CheckResult>, PivotError> {
-    let mut results = Vec::new();
-    for member in members(args, client).await? {
-        for check in member
-            .status
-            .and_then(|status| status.preflight)
-            .map(|preflight| preflight.checks)
-            .unwrap_or_default()
-        {
+    let mut results = BTreeSet::new();
+    for EtcdMember { spec, status, .. } in members(api, cluster).await? {
+        let Some(preflight) = status.and_then(|status| status.preflight) else { continue };
+        for check in preflight.checks {
             let result = if check.ok { "ok" } else { "FAILED" };
-            results.push([
-                member.spec.node_name.clone(),
-                check.name,
-                result.to_owned(),
-                check.message,
-            ]);
+            results.insert([spec.node_name.clone(), check.name, result.into(), check.message]);
         }
     }
-    results.sort();
-    results.dedup();
-    Ok(results)
+    Ok(Vec::from_iter(results))
 }
 
 fn new_cluster(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
@@ -242,85 +227,55 @@ fn new_cluster(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
         stop_boot: stop_boot(args),
         ..SelfHosted::default()
     };
-    let tls = args
-        .ca_secret
-        .clone()
-        .map(|secret_name| TlsPolicy { ca: Some(CaRef { secret_name }), static_: None });
+    let ca = args.ca_secret.clone().map(|secret_name| CaRef { secret_name });
     let spec = EtcdClusterSpec {
         size: args.size.unwrap_or(DEFAULT_SIZE),
-        kubeadm: None,
-        // The CRD's default.
-        version: args
-            .etcd_version
-            .clone()
-            .unwrap_or_else(etcd_operator_api::cluster::default_version),
+        version: args.etcd_version.clone().unwrap_or_else(default_version),
         repository: args.repository.clone().unwrap_or_default(),
-        paused: false,
-        pod: None,
-        etcd: None,
-        first_port: None,
         self_hosted: Some(hosted),
-        tls,
-        backup: None,
-        restore: None,
+        tls: ca.map(|ca| TlsPolicy { ca: Some(ca), static_: None }),
+        ..EtcdClusterSpec::default()
     };
-    EtcdCluster {
-        metadata: ObjectMeta {
-            name: Some(args.name.clone()),
-            namespace: Some(args.namespace.clone()),
-            ..ObjectMeta::default()
-        },
-        spec,
-        status: None,
-    }
+    EtcdCluster::new(&args.name, spec)
 }
 
 /// After a check, deletes the EtcdCluster and those EtcdMembers that run no member.
 pub(super) async fn delete_after_check(
-    api: &Api<EtcdCluster>,
-    args: &PivotArgs,
-    client: Client,
+    clusters: &Api<EtcdCluster>,
+    api: &Api<EtcdMember>,
+    cluster: &str,
 ) -> Result<(), PivotError> {
-    api.delete(&args.name, &DeleteParams::default()).await.map_err(api_error)?;
-    let list = members(args, client.clone()).await?;
-    let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
-    for member in list.iter().filter(|m| m.spec.role != Role::Member) {
-        members.delete(&member.name_any(), &DeleteParams::default()).await.map_err(api_error)?;
+    clusters.delete(cluster, &DeleteParams::default()).await.map_err(api_error)?;
+    for member in members(api, cluster).await?.iter().filter(|it| it.spec.role != Role::Member) {
+        api.delete(&member.name_any(), &DeleteParams::default()).await.map_err(api_error)?;
     }
     Ok(())
 }
 
 /// After a timeout: keeps boot etcd until the command is run again. A removal that has started
 /// continues, and so does a pivot with two voters, which tolerate no failure.
-pub(super) async fn hold(api: &Api<EtcdCluster>, args: &PivotArgs, waiting_for: String) -> Outcome {
-    let patch = json!({"spec": {"selfHosted": {"holdBootRemoval": true}}});
-    let mut cluster =
-        match api.patch(&args.name, &PatchParams::default(), &Patch::Merge(patch)).await {
-            Ok(cluster) => cluster,
-            Err(error) => return Outcome::TimedOutUnknown { why: error.to_string(), waiting_for },
-        };
+pub(super) async fn hold(api: &Api<EtcdCluster>, name: &str, waiting_for: String) -> Outcome {
+    let mut cluster = match patch(api, name, json!({"holdBootRemoval": true})).await {
+        Ok(cluster) => cluster,
+        Err(error) => return Outcome::TimedOutUnknown { why: error.to_string(), waiting_for },
+    };
     let generation = cluster.metadata.generation;
-    let started = clock::instant();
+    let mut follower = Follower::new(HOLD_TIMEOUT);
     loop {
         if is_boot_stopped(&cluster) {
             return Outcome::TimedOutBootStopped { waiting_for };
         }
         let is_observed =
             cluster.status.as_ref().map(|status| status.observed_generation) >= generation;
-        let cannot_pause = is_one_of_two_voters(&cluster);
-        if is_observed && !cannot_pause {
+        if !is_one_of_two_voters(&cluster) && (is_observed || follower.has_timed_out()) {
             return Outcome::TimedOutBootMember { waiting_for, is_removal_held: true };
         }
-        if started.elapsed() >= HOLD_TIMEOUT {
+        if is_one_of_two_voters(&cluster) && follower.has_timed_out() {
             let why = "the controller does not pause at two voters".to_owned();
-            return if cannot_pause {
-                Outcome::TimedOutUnknown { why, waiting_for }
-            } else {
-                Outcome::TimedOutBootMember { waiting_for, is_removal_held: true }
-            };
+            return Outcome::TimedOutUnknown { why, waiting_for };
         }
-        clock::sleep(POLL_INTERVAL).await;
-        cluster = api.get(&args.name).await.unwrap_or(cluster);
+        follower.pause().await;
+        cluster = api.get(name).await.unwrap_or(cluster);
     }
 }
 
@@ -349,8 +304,6 @@ fn api_error(error: kube::Error) -> PivotError {
 
 #[cfg(test)]
 mod tests {
-    use clap::{Args as _, Command, FromArgMatches as _};
-
     use super::*;
 
     #[tokio::test]
@@ -363,9 +316,7 @@ mod tests {
             Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap(),
             "kube-system",
         );
-        let args = PivotArgs::augment_args(Command::new("pivot")).get_matches_from(["pivot"]);
-        let outcome =
-            hold(&api, &PivotArgs::from_arg_matches(&args).unwrap(), "the gate".into()).await;
+        let outcome = hold(&api, "kube-etcd", "the gate".into()).await;
         assert!(matches!(outcome, Outcome::TimedOutUnknown { .. }), "{outcome:?}");
         assert_eq!(outcome.exit_code(), 1);
     }

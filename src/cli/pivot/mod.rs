@@ -1,31 +1,33 @@
-//! `etcd-operator pivot`: creates or adopts the EtcdCluster, shows the controller's progress, and
+//! `etcd-operator pivot`: creates or updates the EtcdCluster, shows the controller's progress, and
 //! exits when boot etcd is removed. It plans nothing itself, so it can be run again at any point.
 
 mod args;
 mod boot_command;
 mod boot_stopper;
-mod checklist;
 mod cluster;
 mod error;
+mod log;
 mod outcome;
-mod progress;
-mod render;
+mod reporter;
 mod stage;
 mod summary;
 #[cfg(test)]
 mod tests;
+mod view;
 mod watch;
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::cluster::EtcdCluster;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
-use kube::{Api, Client};
+use kube::Api;
 
+use crate::progress::screen::{Screen, redraw};
 use crate::runtime;
 pub use args::PivotArgs;
 use boot_command::Program;
@@ -33,8 +35,8 @@ pub use boot_command::{BootCommand, BootCommandError, Verb};
 pub use boot_stopper::BootStopper;
 use error::PivotError;
 use outcome::Outcome;
-use progress::Progress;
-use watch::{BootShutdown, POLL_INTERVAL, Watch};
+use reporter::Reporter;
+use watch::{BootShutdown, Watch};
 
 /// How often the EtcdMembers are listed.
 const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
@@ -47,45 +49,46 @@ pub fn main(args: PivotArgs) -> ExitCode {
 
 async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     args.validate()?;
-    let program = args.boot_command.as_deref().map(Program::at).transpose()?;
-    let servers = ApiServers::connect(&args.api.clone().into()).await?;
-    let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
-    let generation = cluster::create_or_adopt(&api, &args).await?;
-    let progress = Progress::start(&args, generation);
-    let boot = match program {
-        Some(program) => {
-            BootShutdown::Command(BootStopper::new(progress.suspended_during(program)))
+    let screen = Arc::new(Screen::new());
+    let boot = match &args.boot_command {
+        Some(path) => {
+            let program = Program::at(path, Arc::clone(&screen))?;
+            BootShutdown::Command(BootStopper::new(Arc::new(program)))
         }
         None => BootShutdown::Undetermined,
     };
-    let watch = Watch { api: &api, args: &args, generation, boot, progress: &progress };
-    let stops_boot = AtomicBool::new(false);
+    let servers = ApiServers::connect(&args.api.clone().into()).await?;
+    let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
+    let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
+    let generation = cluster::create_or_update(&api, &args).await?;
+    let (reporter, stops_boot) = (&Reporter::start(&args, &screen, generation), &Cell::new(false));
+    let watch = Watch { api: &api, args: &args, generation, boot, reporter, stops_boot };
     let outcome = tokio::select! {
-        outcome = watch.run(&stops_boot) => outcome,
-        () = interrupted(&stops_boot, &progress) => Outcome::Interrupted,
-        never = list_members(servers.client(), &args, &progress) => match never {},
-        never = redraw(&progress) => match never {},
+        outcome = watch.run() => outcome,
+        () = interrupted(stops_boot, reporter) => Outcome::Interrupted,
+        never = list_members(&members, &args.name, reporter) => match never {},
+        never = redraw(|| reporter.draw()) => match never {},
     };
-    progress.close(&outcome);
+    reporter.close(&outcome);
     if args.check {
-        progress.show_checks(&cluster::checks(&args, servers.client()).await?);
-        cluster::delete_after_check(&api, &args, servers.client()).await?;
+        reporter.show_checks(&cluster::checks(&members, &args.name).await?);
+        cluster::delete_after_check(&api, &members, &args.name).await?;
     }
     let outcome = match outcome {
         Outcome::TimedOutBootMember { waiting_for, .. } if !args.check && !args.abort => {
-            cluster::hold(&api, &args, waiting_for).await
+            cluster::hold(&api, &args.name, waiting_for).await
         }
         outcome => outcome,
     };
-    progress.finish(&args, &outcome);
+    reporter.finish(&outcome);
     Ok(outcome)
 }
 
 /// Returns at the first signal, or at the second while this command is stopping boot etcd.
-async fn interrupted(stops_boot: &AtomicBool, progress: &Progress) {
+async fn interrupted(stops_boot: &Cell<bool>, reporter: &Reporter<'_>) {
     shutdown_signal().await;
-    if stops_boot.load(Ordering::SeqCst) {
-        progress.note(
+    if stops_boot.get() {
+        reporter.note(
             "Boot etcd is being stopped, and this command exits when that is done. Interrupt again \
              to exit now, then rerun it soon.",
         );
@@ -95,19 +98,11 @@ async fn interrupted(stops_boot: &AtomicBool, progress: &Progress) {
 
 /// Lists the EtcdMembers for the display. It is separate from [`Watch`], so that a slow list cannot
 /// delay the boot command.
-async fn list_members(client: Client, args: &PivotArgs, progress: &Progress) -> Infallible {
+async fn list_members(api: &Api<EtcdMember>, cluster: &str, reporter: &Reporter<'_>) -> Infallible {
     loop {
-        if let Ok(members) = cluster::members(args, client.clone()).await {
-            progress.set_members(members);
+        if let Ok(members) = cluster::members(api, cluster).await {
+            reporter.set_members(members);
         }
         clock::sleep(LIST_MEMBERS_EVERY).await;
-    }
-}
-
-/// Keeps the display current while a request is slow.
-async fn redraw(progress: &Progress) -> Infallible {
-    loop {
-        progress.tick();
-        clock::sleep(POLL_INTERVAL).await;
     }
 }

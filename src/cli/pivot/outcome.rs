@@ -5,18 +5,11 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::EtcdClusterStatus;
 use etcd_operator_api::condition::{ConditionReason, ConditionType, is_true};
-use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_client::clock;
 use etcd_operator_types::{HoldReason, PivotPhase};
 
 use super::stage::Goal;
-
-/// How long the pivot must be blocked before the command exits. Short blocks clear by themselves.
-const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(5);
-/// The grace period for missing nodes. A starting kubelet may report NotReady first, and reports
-/// every 10 s (its `nodeStatusUpdateFrequency`).
-const NODES_GRACE_PERIOD: Duration = Duration::from_secs(30);
-/// The grace period for an unreachable etcd.
-const UNREACHABLE_GRACE_PERIOD: Duration = Duration::from_secs(60);
+use crate::progress::BlockTimer;
 
 /// The outcome of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,25 +55,17 @@ impl Outcome {
 pub(super) struct OutcomeTracker {
     goal: Goal,
     generation: i64,
-    deadline: Instant,
-    blocked: Option<(HoldReason, Instant)>,
+    block: BlockTimer,
     boot_stopped: bool,
     waiting_for: String,
 }
 
 impl OutcomeTracker {
-    pub(super) fn new(goal: Goal, generation: i64, now: Instant, timeout: Duration) -> Self {
+    pub(super) fn new(goal: Goal, generation: i64) -> Self {
         let waiting_for =
             "the controller has not reconciled the EtcdCluster; check that it is running"
                 .to_owned();
-        Self {
-            goal,
-            generation,
-            deadline: now + timeout,
-            blocked: None,
-            boot_stopped: false,
-            waiting_for,
-        }
+        Self { goal, generation, block: BlockTimer::default(), boot_stopped: false, waiting_for }
     }
 
     pub(super) fn observe(&mut self, cluster: &EtcdCluster) -> Option<Outcome> {
@@ -95,8 +80,11 @@ impl OutcomeTracker {
         let detail = if status.message.is_empty() { &status.reason } else { &status.message };
         self.boot_stopped = is_boot_stopped(cluster);
         self.waiting_for = format!("{phase}: {detail}");
-        self.finished(cluster, &status)
-            .or_else(|| self.blocked(&status.reason, &status.message, clock::instant()))
+        self.finished(cluster, &status).or_else(|| {
+            let is_blocked = self.block.observe(&status.reason, clock::instant(), grace_period);
+            is_blocked
+                .then_some(Outcome::Blocked { reason: status.reason, next_step: status.message })
+        })
     }
 
     /// The outcome, if the pivot has reached a final phase for this command's goal.
@@ -133,41 +121,28 @@ impl OutcomeTracker {
         Some(Outcome::Done { what })
     }
 
-    /// The outcome, once the same reason has blocked the pivot for longer than its grace period.
-    fn blocked(&mut self, reason: &str, message: &str, now: Instant) -> Option<Outcome> {
-        let Ok(hold) = reason.parse::<HoldReason>() else {
-            self.blocked = None;
-            return None;
-        };
-        let since = match &self.blocked {
-            Some((known, since)) if *known == hold => *since,
-            _ => {
-                self.blocked = Some((hold, now));
-                now
-            }
-        };
-        let limit = match hold {
-            HoldReason::EtcdUnreachable
-            | HoldReason::BootUnreachable
-            | HoldReason::ToleranceTooLow => UNREACHABLE_GRACE_PERIOD,
-            HoldReason::NotEnoughNodes => NODES_GRACE_PERIOD,
-            _ => BLOCKED_GRACE_PERIOD,
-        };
-        (now - since >= limit)
-            .then(|| Outcome::Blocked { reason: reason.to_owned(), next_step: message.to_owned() })
-    }
-
-    pub(super) fn timeout_outcome(&self) -> Option<Outcome> {
-        if clock::instant() < self.deadline {
-            return None;
-        }
-        let waiting_for = self.waiting_for.clone();
-        Some(if self.boot_stopped {
+    /// The outcome after the timeout.
+    pub(super) fn timed_out(self) -> Outcome {
+        let waiting_for = self.waiting_for;
+        if self.boot_stopped {
             Outcome::TimedOutBootStopped { waiting_for }
         } else {
             Outcome::TimedOutBootMember { waiting_for, is_removal_held: false }
-        })
+        }
     }
+}
+
+/// How long the pivot must be blocked before the command exits.
+fn grace_period(reason: HoldReason) -> Duration {
+    Duration::from_secs(match reason {
+        HoldReason::EtcdUnreachable | HoldReason::BootUnreachable | HoldReason::ToleranceTooLow => {
+            60
+        }
+        // A starting kubelet may report NotReady first, and reports every 10 s (its
+        // `nodeStatusUpdateFrequency`).
+        HoldReason::NotEnoughNodes => 30,
+        _ => 5,
+    })
 }
 
 /// Whether boot etcd has been removed from the member list.
@@ -223,7 +198,7 @@ mod tests {
     }
 
     fn tracker() -> OutcomeTracker {
-        OutcomeTracker::new(Goal::Pivot, 1, clock::instant(), Duration::from_secs(60))
+        OutcomeTracker::new(Goal::Pivot, 1)
     }
 
     #[test]
@@ -241,8 +216,7 @@ mod tests {
 
     #[test]
     fn a_status_of_an_older_generation_is_no_outcome() {
-        let mut tracker =
-            OutcomeTracker::new(Goal::Pivot, 2, clock::instant(), Duration::from_secs(60));
+        let mut tracker = OutcomeTracker::new(Goal::Pivot, 2);
         assert_eq!(tracker.observe(&cluster("Complete", "True", REMOVED)), None);
     }
 
@@ -251,13 +225,10 @@ mod tests {
         for (reason, too_early, late) in
             [("InvalidSpec", 4, 5), ("NotEnoughNodes", 29, 30), ("BootUnreachable", 59, 60)]
         {
-            let (mut tracker, start) = (tracker(), clock::instant());
-            let after = |seconds| {
-                tracker
-                    .blocked(reason, "", start + Duration::from_secs(seconds))
-                    .map(|outcome| outcome.exit_code())
-            };
-            assert_eq!([0, too_early, late].map(after), [None, None, Some(3)], "{reason}");
+            let (mut block, start) = (BlockTimer::default(), clock::instant());
+            let after =
+                |seconds| block.observe(reason, start + Duration::from_secs(seconds), grace_period);
+            assert_eq!([0, too_early, late].map(after), [false, false, true], "{reason}");
         }
     }
 
@@ -266,9 +237,9 @@ mod tests {
         for (phase, removed, code) in
             [("Joining", None, 4), ("RemovingBoot", None, 5), ("Tombstone", REMOVED, 5)]
         {
-            let mut tracker = OutcomeTracker::new(Goal::Pivot, 1, clock::instant(), Duration::ZERO);
+            let mut tracker = OutcomeTracker::new(Goal::Pivot, 1);
             assert_eq!(tracker.observe(&cluster(phase, "False", removed)), None);
-            assert_eq!(tracker.timeout_outcome().unwrap().exit_code(), code, "{phase}");
+            assert_eq!(tracker.timed_out().exit_code(), code, "{phase}");
         }
     }
 }

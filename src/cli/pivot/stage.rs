@@ -109,8 +109,8 @@ impl Stage {
     pub(super) fn normal_wait(self) -> Duration {
         Duration::from_secs(match self {
             Self::Preflight | Self::Verify | Self::Leader => 30,
-            // These copy the database, or wait for a kubelet, which rereads its manifests every 20
-            // s.
+            // These copy the database, or wait for a kubelet, which rereads its manifests every
+            // 20 s.
             Self::Snapshot | Self::Join | Self::RemoveBoot | Self::Abort => 60,
             // The nodes may have to pull the image.
             Self::Prepare => 90,

@@ -1,14 +1,14 @@
 //! What `pivot` shows for sequences of EtcdCluster and EtcdMember objects.
 
 use clap::{Args as _, Command, FromArgMatches as _};
-use etcd_operator_api::EtcdMember;
 use serde_json::{Value, json};
 
-use super::checklist::{Checklist, Frame};
-use super::render::{Log, screen};
+use super::log::Log;
 use super::stage::Goal;
+use super::view::View;
 use super::*;
 use crate::output::Theme;
+use crate::progress::checklist::Frame;
 
 /// From this second on, the status has this phase, this reason and these members.
 ///
@@ -105,22 +105,21 @@ fn object<K: serde::de::DeserializeOwned>(kind: &str, spec: Value, status: Value
 
 /// Observes the steps once a second, up to and including `until`. The phase `Error` is a failed
 /// read.
-fn run(goal: Goal, steps: &[Step], until: u64) -> (Checklist, String) {
-    let (mut checklist, mut log, mut lines) =
-        (Checklist::new(goal, "ns", 1), Log::default(), Vec::new());
+fn run(goal: Goal, steps: &[Step], until: u64) -> (View, String) {
+    let (mut view, mut log, mut lines) = (View::new(goal, "ns", 1), Log::default(), Vec::new());
     for second in 0..=until {
         let now = Duration::from_secs(second);
         match steps.iter().rfind(|step| step.0 <= second) {
-            Some((_, "Error", ..)) => checklist.observe_error(now, "connection refused".into()),
+            Some((_, "Error", ..)) => view.observe_error(now, "connection refused".into()),
             Some(step) => {
                 let (cluster, members) = objects(step);
-                checklist.observe(now, &cluster, &members);
+                view.observe(now, &cluster, &members);
             }
             None => {}
         }
-        lines.extend(log.changes(&checklist.frame(now)));
+        lines.extend(log.changes(&view, now));
     }
-    (checklist, lines.iter().flat_map(|line| [line, "\n"]).collect())
+    (view, lines.iter().flat_map(|line| [line, "\n"]).collect())
 }
 
 fn frame(steps: &[Step], at: u64) -> Frame {
@@ -268,22 +267,22 @@ fn an_abort_logs_the_removals_and_may_wait_for_the_api_servers() {
         (145, "Aborting", "", "boot=leader cp1=ready"),
         (146, "Aborted", "", "boot=leader"),
     ];
-    let (mut checklist, log) = run(Goal::Abort, &steps, 146);
+    let (mut view, log) = run(Goal::Abort, &steps, 146);
     assert_text(
         "log",
         &log,
         "    0s  Removing the new members\n    0s    cp1: voter\n 2m25s    cp1: removed\n",
     );
-    checklist.complete(Duration::from_secs(146));
-    assert_eq!(checklist.etcd_servers(), None);
+    view.checklist.complete(Duration::from_secs(146));
+    assert_eq!(view.etcd_servers(), None);
 }
 
 #[test]
 fn the_status_of_an_earlier_run_is_not_shown() {
-    let mut checklist = Checklist::new(Goal::Pivot, "ns", 2);
+    let mut view = View::new(Goal::Pivot, "ns", 2);
     let (cluster, members) = objects(&(0, "Gate", "HoldBootRemoval", ALL_JOINED));
-    checklist.observe(Duration::ZERO, &cluster, &members);
-    assert_eq!(Log::default().changes(&checklist.frame(Duration::ZERO)), [""; 0]);
+    view.observe(Duration::ZERO, &cluster, &members);
+    assert_eq!(Log::default().changes(&view, Duration::ZERO), [""; 0]);
 }
 
 #[test]
@@ -302,10 +301,10 @@ fn the_screen_has_a_line_per_stage_and_per_member() {
   cp1        voter
   cp2        learner, catching up
   cp3        ready to join";
-    assert_text("screen", &screen(&frame(NORMAL, 33), Theme::default()), expected);
-    let fancy = screen(&frame(NORMAL, 33), Theme { color: true, unicode: true });
+    assert_text("screen", &frame(NORMAL, 33).render(Theme::default()), expected);
+    let fancy = frame(NORMAL, 33).render(Theme { color: true, unicode: true });
     assert!(fancy.starts_with("[\x1b[32m✓\x1b[0m] Running"), "{fancy}");
-    let blocked = screen(&frame(&[(0, "Gate", "HashMismatch", ALL_JOINED)], 0), Theme::default());
+    let blocked = frame(&[(0, "Gate", "HashMismatch", ALL_JOINED)], 0).render(Theme::default());
     assert!(blocked.contains("[!] Verifying"), "{blocked}");
     assert!(
         blocked.ends_with(
@@ -319,9 +318,9 @@ fn the_screen_has_a_line_per_stage_and_per_member() {
 fn steps_that_were_not_taken_are_not_ticked() {
     let (mut cluster, members) = objects(&(0, "BootKept", "", "boot=leader cp1=voter"));
     cluster.status.as_mut().unwrap().pivot.as_mut().unwrap().snapshot = None;
-    let mut checklist = Checklist::new(Goal::Pivot, "ns", 1);
-    checklist.observe(Duration::ZERO, &cluster, &members);
-    checklist.complete(Duration::ZERO);
+    let mut view = View::new(Goal::Pivot, "ns", 1);
+    view.observe(Duration::ZERO, &cluster, &members);
+    view.checklist.complete(Duration::ZERO);
     let expected = "
 [x] Running preflight checks
 [-] Saving a snapshot of boot etcd (skipped)
@@ -330,19 +329,19 @@ fn steps_that_were_not_taken_are_not_ticked() {
 
   boot etcd  voter, leader
   cp1        voter";
-    assert_text("screen", &screen(&checklist.frame(Duration::ZERO), Theme::default()), expected);
+    assert_text("screen", &view.frame(Duration::ZERO).render(Theme::default()), expected);
 }
 
 #[test]
 fn only_a_complete_pivot_ends_with_the_etcd_servers() {
-    let (mut checklist, _) = run(Goal::Pivot, NORMAL, 194);
-    assert_eq!(checklist.etcd_servers(), None);
-    checklist.complete(Duration::from_secs(194));
+    let (mut view, _) = run(Goal::Pivot, NORMAL, 194);
+    assert_eq!(view.etcd_servers(), None);
+    view.checklist.complete(Duration::from_secs(194));
     let text = summary::text(
         &args(&[]),
         &Outcome::Done { what: "what" },
         Duration::from_secs(194),
-        checklist.etcd_servers(),
+        view.etcd_servers(),
     );
     let expected = "
 Pivot complete in 3m14s: what.

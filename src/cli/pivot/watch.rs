@@ -1,22 +1,22 @@
 //! Polls the EtcdCluster until the pivot has an outcome, and stops boot etcd when the controller
 //! requests it.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::cell::Cell;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::clock;
-use etcd_operator_client::retry::Pace;
 use kube::Api;
 
 use super::args::PivotArgs;
 use super::boot_stopper::{self, BootStopper};
 use super::cluster::is_removed_while_running;
 use super::outcome::{Outcome, OutcomeTracker, is_boot_removed};
-use super::progress::Progress;
+use super::reporter::Reporter;
+use crate::progress::Follower;
 
-/// How often the status is read and the screen is redrawn.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the status is read.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A slower response is not acted on, because a request to stop boot etcd is withdrawn after 10 s.
 const MAX_RESPONSE_TIME: Duration = Duration::from_secs(3);
 
@@ -37,31 +37,28 @@ pub(super) struct Watch<'a> {
     /// The first generation of the EtcdCluster whose status belongs to this run.
     pub(super) generation: i64,
     pub(super) boot: BootShutdown,
-    pub(super) progress: &'a Progress,
+    pub(super) reporter: &'a Reporter<'a>,
+    /// True while this command is stopping boot etcd, which nothing else would finish.
+    pub(super) stops_boot: &'a Cell<bool>,
 }
 
 impl Watch<'_> {
     /// Reads the status until there is an outcome. API errors are retried, because the datastore is
     /// being moved.
-    ///
-    /// `stops_boot` is true while this command is stopping boot etcd, which nothing else would
-    /// finish.
-    pub(super) async fn run(mut self, stops_boot: &AtomicBool) -> Outcome {
+    pub(super) async fn run(mut self) -> Outcome {
+        let mut tracker = OutcomeTracker::new(self.args.goal(), self.generation);
         let timeout = Duration::from_secs(self.args.timeout);
-        let mut tracker =
-            OutcomeTracker::new(self.args.goal(), self.generation, clock::instant(), timeout);
-        let mut pace = Pace::new(POLL_INTERVAL);
+        let mut follower = Follower::new(timeout).every(POLL_INTERVAL);
         loop {
             let requested = clock::instant();
-            let response = self.api.get_opt(&self.args.name).await;
-            match &response {
+            match &self.api.get_opt(&self.args.name).await {
                 // A request to stop boot etcd may have been withdrawn since.
                 Ok(Some(_)) if requested.elapsed() > MAX_RESPONSE_TIME => {
                     let limit = MAX_RESPONSE_TIME.as_secs();
-                    self.progress.show_error(format!("it is slow, and took more than {limit} s"));
+                    self.reporter.show_error(format!("it is slow, and took more than {limit} s"));
                 }
                 Ok(Some(cluster)) => {
-                    if let Some(outcome) = self.on_status(cluster, &mut tracker, stops_boot).await {
+                    if let Some(outcome) = self.on_status(cluster, &mut tracker).await {
                         return outcome;
                     }
                 }
@@ -70,16 +67,20 @@ impl Watch<'_> {
                         format!("EtcdCluster {} was deleted during the pivot", self.args.name);
                     return Outcome::Refused { why };
                 }
-                Err(error) => self.on_error(error).await,
+                Err(error) => {
+                    follower.back_off();
+                    self.on_error(error).await;
+                }
             }
-            if let Some(outcome) = tracker.timeout_outcome().filter(|_| !self.is_draining()) {
-                return outcome;
+            if follower.has_timed_out() && !self.is_draining() {
+                return tracker.timed_out();
             }
-            // A boot command must see each request in time, and restarts boot etcd without the API.
+            // There is no backoff with a boot command. It must see each request in time, and must
+            // restart boot etcd while the API is down.
             if matches!(self.boot, BootShutdown::Command(_)) {
                 clock::sleep(POLL_INTERVAL).await;
             } else {
-                pace.wait_after(&response).await;
+                follower.pause().await;
             }
         }
     }
@@ -88,15 +89,14 @@ impl Watch<'_> {
         &mut self,
         cluster: &EtcdCluster,
         tracker: &mut OutcomeTracker,
-        stops_boot: &AtomicBool,
     ) -> Option<Outcome> {
-        self.progress.show(cluster);
+        self.reporter.show(cluster);
         if let Some(note) = self.reconcile_boot(cluster).await {
-            self.progress.note(&note);
+            self.reporter.note(&note);
         }
         let has_command = matches!(self.boot, BootShutdown::Command(_));
         let is_busy = self.is_draining() || (has_command && boot_stopper::is_being_killed(cluster));
-        stops_boot.store(is_busy, Ordering::SeqCst);
+        self.stops_boot.set(is_busy);
         match tracker.observe(cluster)? {
             Outcome::Blocked { .. } if is_busy => None,
             Outcome::Done { .. } if has_command && boot_stopper::is_to_be_killed(cluster) => None,
@@ -108,11 +108,11 @@ impl Watch<'_> {
     }
 
     async fn on_error(&mut self, error: &kube::Error) {
-        self.progress.show_error(error.to_string());
+        self.reporter.show_error(error.to_string());
         if let BootShutdown::Command(stopper) = &mut self.boot
             && let Some(note) = stopper.reconcile_without_api().await
         {
-            self.progress.note(&note);
+            self.reporter.note(&note);
         }
     }
 

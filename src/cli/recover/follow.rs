@@ -9,6 +9,7 @@ use etcd_operator_node::files::sync_parent;
 use super::error::RecoverError;
 use super::target::keeper_state;
 use crate::output::outln;
+use crate::progress::Follower;
 
 /// How long the keeper may take to pick up a request. It polls ten times a second, but may first
 /// have to stop etcd, which takes up to 30 s.
@@ -35,29 +36,30 @@ async fn wait_for_keeper(
     paths: &Paths,
     recovery: &Recovery,
 ) -> Result<RecoveryState, RecoverError> {
-    let started = clock::instant();
-    let mut printed = String::new();
+    // The timeout applies only until the keeper has picked up the request.
+    let mut follower = follower(PICKUP_TIMEOUT);
+    follower.set_waiting_for("waiting for the keeper to pick up the request".into());
     loop {
-        match progress(paths, recovery) {
+        match recovery_state(paths, recovery) {
             Some(state) if matches!(state.step, RecoveryStep::Done | RecoveryStep::Failed) => {
                 return Ok(state);
             }
-            Some(state) if state.message != printed => {
-                outln!("  {}s: {}", started.elapsed().as_secs(), state.message);
-                printed = state.message;
-            }
-            Some(_) => {}
-            None if started.elapsed() > PICKUP_TIMEOUT => {
-                return Err(withdraw(paths, recovery).await);
-            }
+            Some(state) => follower.show(state.message),
+            None if follower.has_timed_out() => return Err(withdraw(paths, recovery).await),
             None => {}
         }
-        clock::sleep(POLL_INTERVAL).await;
+        follower.pause().await;
     }
 }
 
+fn follower(timeout: Duration) -> Follower {
+    Follower::new(timeout)
+        .every(POLL_INTERVAL)
+        .printing(|elapsed, text| outln!("  {}s: {text}", elapsed.as_secs()))
+}
+
 /// The keeper's state of this recovery, once it has picked up the request.
-fn progress(paths: &Paths, recovery: &Recovery) -> Option<RecoveryState> {
+fn recovery_state(paths: &Paths, recovery: &Recovery) -> Option<RecoveryState> {
     keeper_state(paths)?.recovery.filter(|state| state.id == recovery.id)
 }
 
@@ -68,14 +70,15 @@ pub(super) async fn wait_until_serving(paths: &Paths, lineage: u64) -> Result<()
         "etcd is starting on the new data; keep the other nodes off until it has recorded the \
          recovery ..."
     );
-    let started = clock::instant();
+    let mut follower = follower(SERVING_TIMEOUT);
+    follower.set_waiting_for("waiting for etcd to serve the new data".into());
     while keeper_state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
-        if started.elapsed() > SERVING_TIMEOUT {
+        if follower.has_timed_out() {
             return Err(RecoverError::NotServing { minutes: SERVING_TIMEOUT.as_secs() / 60 });
         }
-        clock::sleep(POLL_INTERVAL).await;
+        follower.pause().await;
     }
-    outln!("etcd is serving after {}s", started.elapsed().as_secs());
+    outln!("etcd is serving after {}s", follower.elapsed().as_secs());
     outln!(
         "Next:\n  1. Restart the API server on this node, then the others: their caches hold data \
          from before the recovery.\n  2. Start the other nodes, but only while they can reach \
@@ -98,7 +101,7 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> RecoverError {
     let removed = std::fs::remove_file(&request).and_then(|()| sync_parent(&request));
     let _ = std::fs::remove_file(paths.snapshot_to_recover(&recovery.id));
     clock::sleep(POLL_INTERVAL * 10).await;
-    if progress(paths, recovery).is_some() {
+    if recovery_state(paths, recovery).is_some() {
         return RecoverError::PickedUpLate;
     }
     let note = removed

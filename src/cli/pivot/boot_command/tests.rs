@@ -13,7 +13,7 @@ fn a_program_that_cannot_be_run_is_a_usage_error() {
         (file.clone(), "not executable"),
         ("boot.sh drain".into(), "specify an executable file"),
     ] {
-        match Program::at(&path) {
+        match Program::at(&path, Arc::new(Screen::new())) {
             Err(PivotError::Usage(text)) => {
                 assert!(text.contains(expected) && text.contains("--boot-command"), "{text}")
             }
@@ -22,7 +22,7 @@ fn a_program_that_cannot_be_run_is_a_usage_error() {
         }
     }
     set_mode(&file);
-    assert!(Program::at(&file).is_ok());
+    assert!(Program::at(&file, Arc::new(Screen::new())).is_ok());
 }
 
 #[tokio::test]
@@ -35,7 +35,7 @@ async fn the_program_gets_only_the_verb_and_its_failure_is_reported() {
     )
     .unwrap();
     set_mode(&file);
-    let program = Program::at(&file).unwrap();
+    let program = Program::at(&file, Arc::new(Screen::new())).unwrap();
     program.call(Verb::Drain).await.unwrap();
     program.call(Verb::Start).await.unwrap();
     let why = program.call(Verb::Kill).await.unwrap_err().to_string();

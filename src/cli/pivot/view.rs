@@ -1,0 +1,264 @@
+//! What `pivot` shows, derived from successive EtcdCluster and EtcdMember objects. It reads no
+//! clock and prints nothing.
+//!
+//! Only phases, reasons and member states are interpreted. The controller's messages are passed on
+//! when something is wrong.
+
+use std::time::Duration;
+
+use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterStatus, MemberRole};
+use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_types::{PivotPhase, WaitFor};
+
+use super::stage::{Goal, Stage};
+use crate::output::duration;
+use crate::progress::checklist::{Checklist, Frame, Mark, Notice, NoticeKind};
+
+/// A request may fail while etcd changes its leader. The API must be unreachable this long to be
+/// reported.
+const OUTAGE_SHOWN_AFTER: Duration = Duration::from_secs(5);
+/// A controller that has just started may have to wait 15 s for the Lease.
+const CONTROLLER_NORMAL_WAIT: Duration = Duration::from_secs(30);
+
+/// The state of a member, or of a node that is about to run one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Membership {
+    /// Its pod has not reported yet.
+    Preparing,
+    /// Its pod runs, and etcd does not list it.
+    Prepared,
+    Learner,
+    Voter,
+    /// A voter that does not answer, has no leader or reports an alarm.
+    Unhealthy,
+    /// Boot etcd, during its removal.
+    Stopping,
+    Removed,
+}
+
+impl Membership {
+    pub(super) fn describe(self) -> &'static str {
+        match self {
+            Self::Preparing => "starting its pod",
+            Self::Prepared => "ready to join",
+            Self::Learner => "learner, catching up",
+            Self::Voter => "voter",
+            Self::Unhealthy => "voter, unhealthy",
+            Self::Stopping => "stopping",
+            Self::Removed => "removed",
+        }
+    }
+
+    fn has_joined(self) -> bool {
+        !matches!(self, Self::Preparing | Self::Prepared)
+    }
+}
+
+/// One line of the member list.
+#[derive(Clone)]
+pub(super) struct Member {
+    /// The node's name, or "boot etcd".
+    pub(super) name: String,
+    pub(super) state: Membership,
+    is_leader: bool,
+}
+
+impl Member {
+    /// Its state in an earlier list.
+    pub(super) fn state_in(&self, members: &[Self]) -> Option<Membership> {
+        members.iter().find(|member| member.name == self.name).map(|member| member.state)
+    }
+}
+
+/// The name of boot etcd in the member list. No node name has a space.
+pub(super) const BOOT: &str = "boot etcd";
+
+/// What is known about one pivot. All times count from the start of the command.
+pub(super) struct View {
+    goal: Goal,
+    namespace: String,
+    /// A status of an older generation describes an earlier run.
+    generation: i64,
+    status: EtcdClusterStatus,
+    pub(super) checklist: Checklist<Stage>,
+    pub(super) members: Vec<Member>,
+    /// When a stage was first reached, or a member last advanced.
+    progressed: Duration,
+    /// Since when reads have failed, and the last error.
+    outage: Option<(Duration, String)>,
+}
+
+impl View {
+    pub(super) fn new(goal: Goal, namespace: &str, generation: i64) -> Self {
+        Self {
+            goal,
+            namespace: namespace.to_owned(),
+            generation: generation.max(1),
+            status: EtcdClusterStatus::default(),
+            checklist: Checklist::new(),
+            members: Vec::new(),
+            progressed: Duration::ZERO,
+            outage: None,
+        }
+    }
+
+    /// Records the objects as they are at `now`.
+    pub(super) fn observe(&mut self, now: Duration, cluster: &EtcdCluster, members: &[EtcdMember]) {
+        self.outage = None;
+        let status = cluster.status.clone().unwrap_or_default();
+        if status.observed_generation < self.generation {
+            return;
+        }
+        self.goal = self.goal.adjusted_to(cluster);
+        if self.checklist.enter(now, Stage::of(self.goal, &status)) {
+            self.progressed = now;
+        }
+        if self.goal != Goal::Check {
+            self.update_members(now, member_lines(&status, members));
+        }
+        self.status = status;
+    }
+
+    /// Records a failed read.
+    pub(super) fn observe_error(&mut self, now: Duration, error: String) {
+        let since = self.outage.as_ref().map_or(now, |(since, _)| *since);
+        self.outage = Some((since, error));
+    }
+
+    fn update_members(&mut self, now: Duration, mut members: Vec<Member>) {
+        use Membership::{Learner, Prepared, Preparing, Removed, Stopping, Voter};
+        for before in self.members.iter().filter(|before| before.state.has_joined()) {
+            if !before.state_in(&members).is_some_and(Membership::has_joined) {
+                // Its EtcdMember outlives its entry in etcd's member list.
+                members.retain(|member| member.name != before.name);
+                members.push(Member { state: Removed, is_leader: false, ..before.clone() });
+            }
+        }
+        members.sort_by_key(|member| (member.name != BOOT, member.name.clone()));
+        let has_advanced = |member: &Member| {
+            matches!(
+                (member.state_in(&self.members), member.state),
+                (Some(Preparing), Prepared)
+                    | (Some(Preparing | Prepared), Learner)
+                    | (Some(Prepared | Learner), Voter)
+                    | (Some(Voter | Stopping), Removed)
+            )
+        };
+        if members.iter().any(has_advanced) {
+            self.progressed = now;
+        }
+        self.members = members;
+    }
+
+    /// The client URLs that API servers should use after a completed pivot.
+    pub(super) fn etcd_servers(&self) -> Option<String> {
+        let EtcdClusterStatus { endpoints, relay_endpoint, .. } = &self.status;
+        let is_pivot = matches!(self.goal, Goal::Pivot | Goal::KeepBoot);
+        (is_pivot && self.checklist.is_complete() && !endpoints.is_empty())
+            .then(|| relay_endpoint.clone().unwrap_or_else(|| endpoints.join(",")))
+    }
+
+    pub(super) fn frame(&self, now: Duration) -> Frame {
+        let has_snapshot = self.status.pivot.as_ref().is_some_and(|it| it.snapshot.is_some());
+        let mark = |stage: Stage| match self.checklist.mark(now, stage) {
+            // No snapshot is possible of a boot etcd that runs outside the cluster's nodes.
+            Mark::Done(_) if stage == Stage::Snapshot && !has_snapshot => Mark::Skipped,
+            mark => mark,
+        };
+        let member = |member: &Member| {
+            let leader = if member.is_leader { ", leader" } else { "" };
+            (member.name.clone(), format!("{}{leader}", member.state.describe()))
+        };
+        let remark = match self.checklist.current() {
+            Some(stage) => stage.remark().map(|remark| format!("This step {remark}.")),
+            None if self.checklist.is_complete() => None,
+            None => Some(format!("Waiting for the controller ({})", duration(now))),
+        };
+        Frame {
+            now,
+            stages: self.goal.stages().iter().map(|it| (it.title(), mark(*it))).collect(),
+            members: self.members.iter().map(member).collect(),
+            notice: self.notice(now),
+            remark,
+        }
+    }
+
+    pub(super) fn notice(&self, now: Duration) -> Option<Notice> {
+        if self.checklist.is_complete() {
+            return None;
+        }
+        // A short outage leaves the notice as it is, or each failed request would clear it and
+        // raise it again.
+        if let Some((since, error)) = &self.outage
+            && now.saturating_sub(*since) >= OUTAGE_SHOWN_AFTER
+        {
+            return Some(Notice {
+                kind: NoticeKind::ApiUnreachable,
+                text: format!("No status from the Kubernetes API: {error}"),
+                advice: "Retrying until --timeout expires.".into(),
+            });
+        }
+        let Some(stage) = self.checklist.current() else {
+            return (now >= CONTROLLER_NORMAL_WAIT).then(|| Notice {
+                kind: NoticeKind::Slow,
+                text: "The controller has not reconciled the EtcdCluster yet.".into(),
+                advice: format!(
+                    "Check that it is running: kubectl -n {} get pods -l \
+                     app.kubernetes.io/component=controller",
+                    self.namespace
+                ),
+            });
+        };
+        Notice::blocked(&self.status).or_else(|| self.slowness(now, stage))
+    }
+
+    fn slowness(&self, now: Duration, stage: Stage) -> Option<Notice> {
+        let (reason, message) = (self.status.reason.as_str(), self.status.message.as_str());
+        let normal = match reason.parse() {
+            // An abort waits for the API servers too.
+            Ok(WaitFor::ApiServersConnect | WaitFor::ApiServersReconnect) => {
+                Stage::Clients.normal_wait()
+            }
+            _ => stage.normal_wait(),
+        };
+        let text = match (reason, message) {
+            ("", "") => "Slower than usual.".to_owned(),
+            ("", text) | (text, "") => format!("Slower than usual: {text}"),
+            (reason, message) => format!("Slower than usual ({reason}): {message}"),
+        };
+        let notice = Notice { kind: NoticeKind::Slow, text, advice: stage.advice(&self.namespace) };
+        (now.saturating_sub(self.progressed) > normal).then_some(notice)
+    }
+}
+
+/// The members that etcd lists, and the nodes that were chosen to run one.
+fn member_lines(status: &EtcdClusterStatus, members: &[EtcdMember]) -> Vec<Member> {
+    let is_removing_boot =
+        status.pivot.as_ref().is_some_and(|pivot| pivot.phase() == Some(PivotPhase::RemovingBoot));
+    let listed = status.member_states.iter().map(|member| {
+        let state = match member.role {
+            MemberRole::Learner => Membership::Learner,
+            MemberRole::Boot if is_removing_boot => Membership::Stopping,
+            MemberRole::Boot | MemberRole::Voter | MemberRole::Foreign if member.healthy => {
+                Membership::Voter
+            }
+            MemberRole::Boot | MemberRole::Voter | MemberRole::Foreign => Membership::Unhealthy,
+        };
+        let name = match member.role {
+            MemberRole::Boot => BOOT.to_owned(),
+            MemberRole::Foreign => format!("unmanaged member {}", member.id),
+            MemberRole::Learner | MemberRole::Voter => member.node.clone(),
+        };
+        Member { name, state, is_leader: member.leader }
+    });
+    let mut lines: Vec<Member> = listed.collect();
+    for member in members.iter().filter(|member| member.spec.role == Role::Member) {
+        if lines.iter().all(|line| line.name != member.spec.node_name) {
+            let keeper = member.status.as_ref().and_then(|status| status.keeper.as_ref());
+            let is_prepared = keeper.is_some_and(|keeper| keeper.etcd_version.is_some());
+            let state = if is_prepared { Membership::Prepared } else { Membership::Preparing };
+            lines.push(Member { name: member.spec.node_name.clone(), state, is_leader: false });
+        }
+    }
+    lines
+}
