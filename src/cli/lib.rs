@@ -9,6 +9,7 @@ pub mod install;
 pub mod kubeadm;
 pub mod kubectl;
 mod links;
+mod mode;
 mod output;
 pub mod pivot;
 mod progress;

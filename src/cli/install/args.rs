@@ -149,9 +149,12 @@ pub struct InstallArgs {
         help_heading = "Paths on the nodes"
     )]
     pub(crate) boot_data: Option<String>,
-    /// The directories of kubeadm's members. Only `adopt` sets them.
+    /// More directories for the agent to mount. Only `adopt` sets them.
     #[arg(skip)]
-    pub(crate) kubeadm: KubeadmDirs,
+    pub(crate) member_dirs: KubeadmDirs,
+    /// Whether the caller has checks of its own after the installation.
+    #[arg(skip)]
+    pub(crate) has_more_checks: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::api_servers::internal_ip;
 use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
-use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot, is_datastore};
+use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot};
 use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
@@ -66,8 +66,7 @@ pub(super) fn warnings(
         .map(String::as_str)
         .filter(|url| !desired.api_servers().contains(url))
         .collect();
-    // In a kubeadm cluster, the operator's pods also use their own node's API server.
-    let needs_list = desired.kubeadm.is_empty();
+    let needs_list = !desired.mode.uses_local_api_server;
     if needs_list && !missing.is_empty() {
         warnings.push(format!(
             "the operator's list of API servers lacks {}; --api-server auto replaces the list",
@@ -197,8 +196,7 @@ fn names(desired: &Desired, installed: &Installed) -> Option<String> {
 }
 
 fn standalone(desired: &Desired, installed: &Installed) -> Option<String> {
-    let clusters = installed.own_clusters().filter(|cluster| !is_datastore(cluster));
-    let names: Vec<&str> = clusters.filter_map(|cluster| text(cluster, "/metadata/name")).collect();
+    let names = installed.other_clusters();
     (desired.ends_standalone(installed) && !names.is_empty()).then(|| {
         format!("--standalone=false would orphan EtcdCluster {}; omit that flag", names.join(", "))
     })

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::ResourceExt as _;
 use serde_json::Value;
 
@@ -14,12 +15,13 @@ use super::ca::CaPair;
 use super::error::InstallError;
 use super::installed::Installed;
 use super::kubeadm::KubeadmDirs;
-use super::names::{DEFAULT_CLUSTER, GROUP, SECRET_NAME_IN_POLICY};
-use super::objects::{items, text};
+use super::names::{DEFAULT_CLUSTER, SECRET_NAME_IN_POLICY};
+use super::objects::{items, name, text};
 use super::paths::{Mount, NodePath};
 use super::settings::{
     self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings,
 };
+use crate::mode::Mode;
 
 const DEFAULT_ETCD_REPOSITORY: &str = etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 
@@ -30,7 +32,8 @@ pub(crate) struct Desired {
     pub(super) ca_secret: String,
     /// `None` leaves the Secret as it is.
     pub(super) ca: Option<CaPair>,
-    pub(super) kubeadm: KubeadmDirs,
+    pub(super) mode: Mode,
+    pub(super) member_dirs: KubeadmDirs,
     pub(super) backup_secrets: Vec<String>,
     /// Empty keeps the installed ones.
     pub(super) image_pull_secrets: Vec<String>,
@@ -57,23 +60,17 @@ impl Desired {
             );
             return Err(InstallError::Usage(message));
         };
+        let cluster = args.cluster.as_deref().or_else(|| installed_cluster(installed));
+        let ca_secret = args.ca_secret.as_deref().or_else(|| installed_ca_secret(installed));
+        let member_dirs = args.member_dirs.with_mounts_of(installed.agent.as_ref());
         let mut desired = Self {
             namespace: installed.namespace.clone(),
             image: image.to_owned(),
-            cluster: args
-                .cluster
-                .as_deref()
-                .or_else(|| installed_cluster(installed))
-                .unwrap_or(DEFAULT_CLUSTER)
-                .to_owned(),
-            ca_secret: args
-                .ca_secret
-                .as_deref()
-                .or_else(|| installed_ca_secret(installed))
-                .unwrap_or(DEFAULT_CA_SECRET)
-                .to_owned(),
+            cluster: cluster.unwrap_or(DEFAULT_CLUSTER).to_owned(),
+            ca_secret: ca_secret.unwrap_or(DEFAULT_CA_SECRET).to_owned(),
             ca: None,
-            kubeadm: args.kubeadm.with_those_of(installed.agent.as_ref()),
+            mode: member_dirs.mode(),
+            member_dirs,
             backup_secrets: args.backup_secrets.clone(),
             image_pull_secrets: args.image_pull_secrets.clone(),
             selinux_type: args.selinux_type.clone(),
@@ -128,8 +125,8 @@ impl Desired {
         Ok(())
     }
 
-    pub(super) fn is_standalone(&self) -> bool {
-        is_standalone(&self.settings)
+    pub(super) fn allows_standalone(&self) -> bool {
+        allows_standalone(&self.settings)
     }
 
     pub(super) fn api_servers(&self) -> Vec<&str> {
@@ -138,11 +135,11 @@ impl Desired {
 
     /// Whether this run turns standalone clusters off.
     pub(super) fn ends_standalone(&self, installed: &Installed) -> bool {
-        is_standalone(&installed.settings) && !self.is_standalone()
+        allows_standalone(&installed.settings) && !self.allows_standalone()
     }
 }
 
-fn is_standalone(settings: &Settings) -> bool {
+fn allows_standalone(settings: &Settings) -> bool {
     settings.get(STANDALONE).is_some_and(|value| value == "true")
 }
 
@@ -208,23 +205,12 @@ fn merge_settings(
 /// Before the pivot, only the controller's Role records the cluster's name. After everything was
 /// deleted, only the members' pods do.
 fn installed_cluster(installed: &Installed) -> Option<&str> {
-    installed
-        .datastore()
-        .and_then(|cluster| text(cluster, "/metadata/name"))
-        .or_else(|| {
-            let rules = items(installed.role.as_ref()?, "/rules").iter();
-            rules
-                .filter_map(|rule| text(rule, "/resourceNames/0"))
-                .find_map(|name| name.strip_suffix("-endpoints"))
-        })
-        .or_else(|| {
-            installed
-                .member_pods
-                .first()?
-                .labels()
-                .get(&format!("{GROUP}/cluster"))
-                .map(String::as_str)
-        })
+    let of_role = || {
+        let mut rules = items(installed.role.as_ref()?, "/rules").iter();
+        rules.find_map(|rule| text(rule, "/resourceNames/0")?.strip_suffix("-endpoints"))
+    };
+    let of_pods = || Some(installed.member_pods.first()?.labels().get(CLUSTER_LABEL)?.as_str());
+    installed.datastore().map(name).or_else(of_role).or_else(of_pods)
 }
 
 /// Before the pivot, the protection policy records the Secret's name.

@@ -7,12 +7,14 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
+use super::kubeadm::KubeadmDirs;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, KUBEADM_PKI, PROTECTION, RBAC,
+    ADMISSION, AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC,
     STANDALONE,
 };
-use super::objects::{Id, get, items, list, text};
+use super::objects::{Id, get, list, name, text};
 use super::settings::Settings;
+use crate::mode::Mode;
 
 pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 
@@ -50,7 +52,10 @@ impl Installed {
         client: &Client,
         namespace: Option<&str>,
     ) -> Result<Self, InstallError> {
-        let binding = get(client, &Id::new(RBAC, "ClusterRoleBinding", None, CONTROLLER)).await?;
+        let global = async |api_version, kind, name| {
+            get(client, &Id::new(api_version, kind, None, name)).await
+        };
+        let binding = global(RBAC, "ClusterRoleBinding", CONTROLLER).await?;
         let members: Vec<Value> = custom_resources(client, "EtcdMember")
             .await?
             .into_iter()
@@ -82,16 +87,7 @@ impl Installed {
             agent: local("apps/v1", "DaemonSet", AGENT).await?,
             role: local(RBAC, "Role", CONTROLLER).await?,
             standalone_role: local(RBAC, "Role", STANDALONE).await?,
-            protection: get(
-                client,
-                &Id::new(
-                    "admissionregistration.k8s.io/v1",
-                    "ValidatingAdmissionPolicy",
-                    None,
-                    PROTECTION,
-                ),
-            )
-            .await?,
+            protection: global(ADMISSION, "ValidatingAdmissionPolicy", PROTECTION).await?,
             nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
             member_pods,
@@ -106,11 +102,16 @@ impl Installed {
             .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
     }
 
-    /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has
-    /// begun its pivot.
+    /// The names of the standalone EtcdClusters that the operator manages.
+    pub(crate) fn other_clusters(&self) -> Vec<&str> {
+        self.own_clusters().filter(|it| !Mode::of_object(it).is_datastore).map(name).collect()
+    }
+
+    /// The EtcdCluster that is this cluster's datastore. If there are several, the controller serves
+    /// the one that has begun its pivot.
     pub(crate) fn datastore(&self) -> Option<&Value> {
-        let self_hosted = self.own_clusters().filter(|cluster| is_datastore(cluster));
-        self_hosted.min_by_key(|cluster| {
+        let datastores = self.own_clusters().filter(|it| Mode::of_object(it).is_datastore);
+        datastores.min_by_key(|cluster| {
             (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
         })
     }
@@ -119,10 +120,9 @@ impl Installed {
         !self.members.is_empty() || !self.member_pods.is_empty()
     }
 
-    /// The directory of kubeadm's etcd certificates, if `adopt` has given it to the agent.
-    pub(crate) fn kubeadm_pki(&self) -> Option<&str> {
-        let mut volumes = items(self.agent.as_ref()?, "/spec/template/spec/volumes").iter();
-        text(volumes.find(|volume| text(volume, "/name") == Some(KUBEADM_PKI))?, "/hostPath/path")
+    /// The mode of the cluster that the operator was installed for.
+    pub(crate) fn mode(&self) -> Mode {
+        KubeadmDirs::default().with_mounts_of(self.agent.as_ref()).mode()
     }
 
     /// The Helm release that owns the controller.
@@ -134,10 +134,6 @@ impl Installed {
     pub(crate) fn namespace_label(&self, label: &str) -> Option<&str> {
         self.namespace_object.as_ref()?.pointer("/metadata/labels")?.get(label)?.as_str()
     }
-}
-
-pub(crate) fn is_datastore(cluster: &Value) -> bool {
-    cluster.pointer("/spec/selfHosted").or(cluster.pointer("/spec/kubeadm")).is_some()
 }
 
 /// The same condition as in the protection policy of `deploy/admission.yaml`.

@@ -1,5 +1,6 @@
-//! The directories of kubeadm's members. The nodes may differ, as after a restore on one of them,
-//! and all agents are one DaemonSet, so each mounts all.
+//! What an installation for a kubeadm cluster adds: the agent mounts the directories of kubeadm's
+//! members. The nodes may differ, as after a restore on one of them. All agents belong to one
+//! DaemonSet, so each mounts the directories of all nodes.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -7,12 +8,16 @@ use std::path::{Path, PathBuf};
 use etcd_operator_node::kubeadm::Member;
 use serde_json::{Value, json};
 
-use super::names::{KUBEADM_DATA, KUBEADM_PKI};
 use super::objects::{items, set, text};
+use crate::mode::Mode;
 
+/// The names of the agent's volumes start with these.
+const KUBEADM_PKI: &str = "kubeadm-pki";
+const KUBEADM_DATA: &str = "kubeadm-data";
 const VOLUMES: &str = "/spec/template/spec/volumes";
 const MOUNTS: &str = "/spec/template/spec/containers/0/volumeMounts";
 
+/// The directories with the certificates and the data of kubeadm's members.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KubeadmDirs {
     pki: BTreeSet<PathBuf>,
@@ -27,13 +32,13 @@ impl KubeadmDirs {
         }
     }
 
-    /// Whether the installation is not one for kubeadm.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.pki.is_empty()
+    /// The mode of the cluster that an installation with these directories is for.
+    pub(crate) fn mode(&self) -> Mode {
+        if self.pki.is_empty() { Mode::PIVOTED } else { Mode::ADOPTED }
     }
 
-    /// Adds those that the installed agent mounts.
-    pub(crate) fn with_those_of(&self, agent: Option<&Value>) -> Self {
+    /// Adds the directories that the installed agent mounts.
+    pub(crate) fn with_mounts_of(&self, agent: Option<&Value>) -> Self {
         let mut all = self.clone();
         for (prefix, dirs) in [(KUBEADM_PKI, &mut all.pki), (KUBEADM_DATA, &mut all.data)] {
             let volumes = agent.iter().flat_map(|agent| items(agent, VOLUMES));
@@ -44,17 +49,17 @@ impl KubeadmDirs {
         all
     }
 
-    /// Mounts those that the agent does not see yet.
+    /// Mounts the directories that the agent does not see yet.
     pub(crate) fn mount(&self, agent: &mut Value) {
         let (mut volumes, mut mounts) =
             (items(agent, VOLUMES).to_vec(), items(agent, MOUNTS).to_vec());
         for (prefix, dirs) in [(KUBEADM_DATA, &self.data), (KUBEADM_PKI, &self.pki)] {
             let mut name = prefix.to_owned();
             for dir in dirs {
-                let holds =
+                let contains_dir =
                     |it: &Value| text(it, "/mountPath").is_some_and(|it| dir.starts_with(it));
                 // The first volume of certificates also marks the installation as one for kubeadm.
-                if name != KUBEADM_PKI && mounts.iter().any(holds) {
+                if name != KUBEADM_PKI && mounts.iter().any(contains_dir) {
                     continue;
                 }
                 let host = json!({"path": dir, "type": "DirectoryOrCreate"});
@@ -71,6 +76,11 @@ impl KubeadmDirs {
     }
 }
 
+/// Whether a keeper with this command may keep its data below the data root.
+pub(super) fn uses_data_root(command: &[&str]) -> bool {
+    !command.iter().any(|word| word.split('=').next() == Some("--kubeadm-manifest"))
+}
+
 #[cfg(test)]
 mod tests {
     use etcd_operator_node::kubeadm::Manifest;
@@ -78,12 +88,12 @@ mod tests {
     use super::*;
     use crate::install::manifests;
 
-    const STOCK: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
+    const MANIFEST: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
 
     #[test]
     fn every_nodes_directories_are_mounted_once_and_stay_through_an_upgrade() {
         let member =
-            |(from, to)| Manifest::parse(STOCK.replace(from, to)).unwrap().member().unwrap();
+            |(from, to)| Manifest::parse(MANIFEST.replace(from, to)).unwrap().member().unwrap();
         let members = [
             ("path: /var/lib/etcd", "path: /restored"),
             ("path: /var/lib/etcd", "path: /var/lib/etcd/new"),
@@ -100,7 +110,7 @@ mod tests {
             added,
             [("/restored", false), ("/etc/kubernetes/pki/etcd", true), ("/srv/pki", true)]
         );
-        KubeadmDirs::default().with_those_of(Some(&adopted)).mount(&mut upgraded);
+        KubeadmDirs::default().with_mounts_of(Some(&adopted)).mount(&mut upgraded);
         assert_eq!(upgraded, adopted);
     }
 }

@@ -47,7 +47,7 @@ pub(super) fn render(desired: &Desired, installed: &Installed) -> Result<Vec<Val
     let mut objects: Vec<Value> = namespace(desired, installed).into_iter().collect();
     objects.extend(crds()?);
     objects.extend(access(&desired.namespace)?);
-    if desired.is_standalone() {
+    if desired.allows_standalone() {
         objects.extend(standalone_access(&desired.namespace)?);
     }
     let metadata = |name: &str| json!({"name": name, "namespace": desired.namespace});
@@ -240,7 +240,7 @@ fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option
         }
     }
     set(workload, "/spec/template/spec/containers/0/image", desired.image.as_str());
-    if !desired.kubeadm.is_empty() {
+    if desired.mode.uses_local_api_server {
         const ENV: &str = "/spec/template/spec/containers/0/env";
         let source = json!({"fieldRef": {"fieldPath": "status.hostIP"}});
         let all =
@@ -268,7 +268,7 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
             named.for_each(|item| set(item, field, path.as_str()));
         }
     }
-    desired.kubeadm.mount(agent);
+    desired.member_dirs.mount(agent);
     if let Some(selinux_type) = &desired.selinux_type {
         set(
             agent,

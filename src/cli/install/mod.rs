@@ -67,17 +67,11 @@ pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError>
     let mut desired = Desired::merge(args, &installed, &discovered.all)?;
 
     let mut failures = checks::failures(&desired, &installed);
-    let secret = objects::get(
-        &client,
-        &Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret),
-    )
-    .await?;
-    match ca::to_write(given_ca, secret.as_ref()) {
-        // The CA of a kubeadm cluster stays on its nodes.
-        _ if !desired.kubeadm.is_empty() => {}
-        Ok(ca) => desired.ca = ca,
-        Err(problem) => {
-            failures.push(format!("Secret {}/{} {problem}", desired.namespace, desired.ca_secret))
+    if desired.mode.manages_certificates {
+        let id = Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret);
+        match ca::to_write(given_ca, objects::get(&client, &id).await?.as_ref()) {
+            Ok(ca) => desired.ca = ca,
+            Err(problem) => failures.push(format!("{id} {problem}")),
         }
     }
     if !failures.is_empty() {
@@ -88,8 +82,7 @@ pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError>
     for warning in checks::warnings(&desired, &installed, &discovered.running) {
         errln!("Warning: {warning}");
     }
-    // The checks of an adoption follow the installation.
-    let verdict = if args.kubeadm.is_empty() { "Checks passed:" } else { "Found" };
+    let verdict = if args.has_more_checks { "Found" } else { "Checks passed:" };
     report(format!(
         "{verdict} Kubernetes {version}, {}",
         count(installed.nodes.len(), "control-plane node")
@@ -120,7 +113,7 @@ async fn finish(
         let pods = rollout::operator_running(client, &desired.namespace, timeout).await?;
         say!("The operator is running: {pods}");
     }
-    if installed.datastore().is_none() && desired.kubeadm.is_empty() {
+    if installed.datastore().is_none() && desired.mode.needs_pivot {
         let flags = [
             ("--namespace", desired.namespace.as_str(), names::DEFAULT_NAMESPACE),
             ("--name", &desired.cluster, names::DEFAULT_CLUSTER),

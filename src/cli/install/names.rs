@@ -2,6 +2,7 @@
 
 pub(super) const GROUP: &str = "etcd.database.coreos.com";
 pub(super) const RBAC: &str = "rbac.authorization.k8s.io/v1";
+pub(super) const ADMISSION: &str = "admissionregistration.k8s.io/v1";
 pub(super) const DEFAULT_NAMESPACE: &str = "kube-system";
 pub(super) const DEFAULT_CLUSTER: &str = "kube-etcd";
 pub(super) const CONTROLLER: &str = "etcd-operator-controller";
@@ -12,6 +13,3 @@ pub(super) const CONFIG_MAP: &str = "etcd-operator";
 pub(super) const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// In the protection policy's condition, the quoted name of the CA's Secret follows this text.
 pub(super) const SECRET_NAME_IN_POLICY: &str = "oldObject.metadata.name == ";
-/// The agent's volume with kubeadm's etcd certificates.
-pub(super) const KUBEADM_PKI: &str = "kubeadm-pki";
-pub(super) const KUBEADM_DATA: &str = "kubeadm-data";

@@ -38,12 +38,8 @@ impl Id {
 
     pub(crate) fn of(object: &Value) -> Self {
         let field = |pointer| text(object, pointer).unwrap_or_default();
-        Self::new(
-            field("/apiVersion"),
-            field("/kind"),
-            text(object, "/metadata/namespace"),
-            field("/metadata/name"),
-        )
+        let namespace = text(object, "/metadata/namespace");
+        Self::new(field("/apiVersion"), field("/kind"), namespace, name(object))
     }
 
     fn api(&self, client: &Client) -> Api<DynamicObject> {
@@ -213,6 +209,10 @@ pub(crate) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError>
 
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
     object.pointer(pointer)?.as_str()
+}
+
+pub(crate) fn name(object: &Value) -> &str {
+    text(object, "/metadata/name").unwrap_or_default()
 }
 
 pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {

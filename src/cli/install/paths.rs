@@ -7,6 +7,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use super::args::InstallArgs;
+use super::kubeadm::uses_data_root;
 use super::objects::{items, text};
 use super::settings::Settings;
 
@@ -130,8 +131,7 @@ impl NodePath {
         let root = match self {
             // Neither an adopted cluster nor one that was created on a kubeadm node uses the data
             // root.
-            Self::DataRoot if flag_value(&command, "--kubeadm-manifest").is_some() => return None,
-            Self::DataRoot if path.starts_with(dir) => return None,
+            Self::DataRoot if !uses_data_root(&command) || path.starts_with(dir) => return None,
             _ => path.parent()?.parent()?,
         };
         Some(root.to_str()?.to_owned())

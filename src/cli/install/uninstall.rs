@@ -13,7 +13,8 @@ use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, GROUP};
-use super::objects::{self, Id, items, text};
+use super::objects::{self, Id, items, name, text};
+use crate::mode::Mode;
 use crate::output::{count, say};
 use crate::runtime;
 
@@ -102,7 +103,7 @@ pub(crate) async fn remove(client: &Client, installed: &Installed) -> Result<(),
 
 /// The Secret that stays, as the start of a list.
 async fn kept_secret(client: &Client, installed: &Installed) -> Result<String, InstallError> {
-    if installed.kubeadm_pki().is_none() {
+    if installed.mode().manages_certificates {
         return Ok("the CA's Secret, ".into());
     }
     let id = Id::new("v1", "Secret", Some(&installed.namespace), DEFAULT_CA_SECRET);
@@ -120,13 +121,9 @@ fn refusals(installed: &Installed) -> Vec<String> {
     }
     let mut refusals: Vec<String> = installed.clusters.iter().map(cluster_refusal).collect();
     if refusals.is_empty() && installed.has_members() {
-        let members = installed
-            .members
-            .iter()
-            .filter_map(|member| Some(format!("EtcdMember {}", text(member, "/metadata/name")?)));
-        let names: Vec<String> = members
-            .chain(installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any())))
-            .collect();
+        let members = installed.members.iter().map(|it| format!("EtcdMember {}", name(it)));
+        let pods = installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any()));
+        let names: Vec<String> = members.chain(pods).collect();
         refusals.push(format!(
             "etcd members exist without an EtcdCluster ({}); if their cluster was just deleted, \
              wait until they are gone; otherwise create it again, see EtcdNotManaged in \
@@ -143,10 +140,8 @@ fn refusals(installed: &Installed) -> Vec<String> {
 fn cluster_refusal(cluster: &Value) -> String {
     let field = |pointer| text(cluster, pointer).unwrap_or_default();
     let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
-    if cluster.pointer("/spec/kubeadm").is_some() {
-        format!(
-            "EtcdCluster {namespace}/{name} has adopted kubeadm's etcd; use etcd-operator release"
-        )
+    if let Some(refusal) = Mode::of_object(cluster).uninstall_refusal {
+        format!("EtcdCluster {namespace}/{name} {refusal}")
     } else if has_begun_pivot(cluster) {
         let can_abort = cluster.pointer("/status/pivot/bootRemoved").is_none();
         format!(

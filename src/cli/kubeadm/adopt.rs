@@ -22,9 +22,9 @@ use super::goal::Goal;
 use super::{KubeadmError, discover, has_failed, nodes};
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
-use crate::install::installed::{CONTROL_PLANE_LABEL, Installed, is_datastore};
+use crate::install::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::install::kubeadm::KubeadmDirs;
-use crate::install::objects::{self, text};
+use crate::install::objects;
 use crate::install::{ca, install, paths, settings};
 use crate::output::{count, errln, say};
 use crate::progress::Follower;
@@ -103,13 +103,13 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     if !installed.settings.contains_key(BACKUP_RESERVE)
         && let Some(percent) = nodes::backup_reserve(&client, &installed.nodes).await
     {
-        // A later assignment wins, so this yields to the user's.
+        // This goes first, because the last assignment wins, and that should be the user's.
         for_install.set.insert(0, (BACKUP_RESERVE.into(), percent.to_string()));
     }
     let desired = tokio::select! {
         desired = install(&for_install) => desired?,
-        // A controller that was scheduled to a dead node would be awaited for minutes.
-        lost = until_node_is_lost(&client), if is_first(&installed) => return Err(lost),
+        // Otherwise the installation would wait for minutes for a controller on a dead node.
+        lost = until_node_is_lost(&client), if is_first_run(&installed) => return Err(lost),
     };
     if let Some(data) = client_files {
         let metadata = json!({"name": DEFAULT_CA_SECRET, "namespace": desired.namespace});
@@ -125,12 +125,14 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     Ok(())
 }
 
-/// The operator of an adopted cluster has to be reachable by this command with a node down.
-fn is_first(installed: &Installed) -> bool {
+/// Whether no adoption has been requested yet. Only then is a lost node a reason to refuse, because
+/// this command must also work on an adopted cluster with a node down.
+fn is_first_run(installed: &Installed) -> bool {
     installed.clusters.iter().all(|cluster| cluster.pointer("/spec/kubeadm").is_none())
 }
 
-/// The Node of a machine that has died stays ready for up to 50 s.
+/// Returns once a node is lost. The checks may have missed it, because the Node of a machine that has
+/// died stays ready for up to 50 s.
 async fn until_node_is_lost(client: &Client) -> KubeadmError {
     loop {
         clock::sleep(NODE_POLL).await;
@@ -144,7 +146,7 @@ async fn until_node_is_lost(client: &Client) -> KubeadmError {
 /// Refuses what cannot be adopted, before anything is changed.
 async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, KubeadmError> {
     let pivoted = installed.clusters.iter().find(|it| it.pointer("/spec/selfHosted").is_some());
-    if let Some(name) = pivoted.and_then(|cluster| text(cluster, "/metadata/name")) {
+    if let Some(name) = pivoted.map(objects::name) {
         let why = format!("EtcdCluster {name} is this cluster's datastore already");
         return Err(KubeadmError::refused(why));
     }
@@ -154,25 +156,25 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
              first"
         )));
     }
-    // Where the operator's pods run already, they fit.
-    let is_bare = |node: &&Node| {
+    // A node that runs the operator's pods already needs no further room.
+    let has_no_member = |node: &&Node| {
         let mut specs = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
         specs.all(|spec| spec.node_name != node.metadata.name)
     };
-    let full = nodes::without_room(client, installed.nodes.iter().filter(is_bare)).await?;
+    let full = nodes::without_room(client, installed.nodes.iter().filter(has_no_member)).await?;
     let mut follower = Follower::new(MIRROR_POD_DELAY);
     let (members, pods) = loop {
         let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
         let pods = objects::list(pods, "tier=control-plane").await;
         let pods = pods.map_err(InstallError::api("cannot list Pods"))?;
         let mut all: Vec<_> =
-            discover::lost(&installed.nodes).filter(|_| is_first(installed)).collect();
+            discover::lost(&installed.nodes).filter(|_| is_first_run(installed)).collect();
         match discover::members(&installed.nodes, &pods) {
             Ok(members) if all.is_empty() && full.is_empty() => break (members, pods),
             found => all.extend(found.err().into_iter().flatten()),
         }
-        let may_pass = full.is_empty() && all.iter().all(NotKubeadm::may_pass);
-        if !may_pass || follower.has_timed_out() {
+        let is_transient = full.is_empty() && all.iter().all(NotKubeadm::is_transient);
+        if !is_transient || follower.has_timed_out() {
             let findings = all.iter().map(ToString::to_string).chain(full);
             return Err(InstallError::Checks(findings.collect()).into());
         }
@@ -186,8 +188,7 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
             member.loopback
         );
     }
-    let standalone = installed.own_clusters().filter(|cluster| !is_datastore(cluster));
-    for name in standalone.filter_map(|cluster| text(cluster, "/metadata/name")) {
+    for name in installed.other_clusters() {
         errln!(
             "Warning: EtcdCluster {name} may keep its data in {}, which `kubeadm reset` empties \
              and `kubeadm upgrade` copies",
@@ -217,7 +218,8 @@ impl AdoptArgs {
             set: self.set.clone(),
             image_pull_secrets: self.image_pull_secrets.clone(),
             static_pod_path: self.static_pod_path.clone(),
-            kubeadm: KubeadmDirs::of(members),
+            member_dirs: KubeadmDirs::of(members),
+            has_more_checks: true,
             timeout: self.timeout,
             connection: self.connection.clone(),
             ..InstallArgs::default()
@@ -239,7 +241,7 @@ impl AdoptArgs {
                 "a release is in progress; run `release` to finish it",
             ));
         }
-        // A check that has passed is repeated only for a changed spec.
+        // The controller repeats a check that has passed only if the spec changes.
         let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
         let was_checked = status.kubeadm.and_then(|it| it.phase()) == Some(AdoptionPhase::Checked);
         let is_new_attempt = self.retry && has_failed(&status.reason) || self.check && was_checked;

@@ -41,8 +41,8 @@ pub(super) enum NotKubeadm {
 }
 
 impl NotKubeadm {
-    /// Whether it is for lack of a mirror pod, which a kubelet creates with a delay.
-    pub(super) fn may_pass(&self) -> bool {
+    /// Whether the cause is a missing mirror pod, which a kubelet creates with a delay.
+    pub(super) fn is_transient(&self) -> bool {
         matches!(self, Self::NoPods | Self::NoPodOn(_))
     }
 }
@@ -74,8 +74,9 @@ pub(super) fn members(nodes: &[Node], pods: &[Pod]) -> Result<Vec<Member>, Vec<N
     let is_on = |pod: &Pod, node: &Node| {
         pod.spec.as_ref().is_some_and(|spec| spec.node_name == node.metadata.name)
     };
-    let bare = nodes.iter().filter(|node| !of_component(pods, "etcd").any(|pod| is_on(pod, node)));
-    findings.extend(bare.map(|node| NotKubeadm::NoPodOn(node.name_any())));
+    let without_pod =
+        nodes.iter().filter(|node| !of_component(pods, "etcd").any(|pod| is_on(pod, node)));
+    findings.extend(without_pod.map(|node| NotKubeadm::NoPodOn(node.name_any())));
     if findings.is_empty() { Ok(members) } else { Err(findings) }
 }
 
@@ -128,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    const STOCK: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
+    const MANIFEST: &str = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
 
     fn node(name: &str, kubelet: &str, os: &str) -> Node {
         let mut node: Node = from_value(json!({
@@ -171,11 +172,11 @@ mod tests {
     #[test]
     fn every_node_needs_a_supported_pod() {
         let nodes = ["cp1", "cp2"].map(|name| node(name, "v1.34.1", ""));
-        let with = |second: &str| members(&nodes, &[etcd("cp1", STOCK), etcd("cp2", second)]);
-        let found = with(&STOCK.replace("/var/lib/etcd", "/data")).unwrap();
+        let with = |second: &str| members(&nodes, &[etcd("cp1", MANIFEST), etcd("cp2", second)]);
+        let found = with(&MANIFEST.replace("/var/lib/etcd", "/data")).unwrap();
         let dirs = Vec::from_iter(found.iter().map(|it| it.data_dir.to_str().unwrap()));
         assert_eq!(dirs, ["/var/lib/etcd", "/data"]);
-        let unsupported = etcd("cp1", &STOCK.replace("--snapshot-count", "--wal-dir"));
+        let unsupported = etcd("cp1", &MANIFEST.replace("--snapshot-count", "--wal-dir"));
         let findings = members(&nodes, &[unsupported]).unwrap_err();
         assert!(matches!(findings[0], NotKubeadm::Unsupported { .. }));
         assert_eq!(findings[1], NotKubeadm::NoPodOn("cp2".into()));
@@ -183,8 +184,8 @@ mod tests {
 
     #[test]
     fn an_api_server_that_lists_the_members_bypasses_the_relay() {
-        let stock = parse(&etcd("cp1", STOCK)).unwrap();
-        assert!(bypassing(&[api_server("https://127.0.0.1:2379")], &stock).is_empty());
-        assert_eq!(bypassing(&[api_server("https://10.0.0.1:2379")], &stock), ["cp1"]);
+        let member = parse(&etcd("cp1", MANIFEST)).unwrap();
+        assert!(bypassing(&[api_server("https://127.0.0.1:2379")], &member).is_empty());
+        assert_eq!(bypassing(&[api_server("https://10.0.0.1:2379")], &member), ["cp1"]);
     }
 }

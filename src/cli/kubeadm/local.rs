@@ -1,4 +1,4 @@
-//! `etcd-operator release --local`: the way back that needs nothing but the node's disk.
+//! `etcd-operator release --local`: gives one member back to kubeadm, without the API.
 
 use std::io;
 use std::path::PathBuf;
@@ -65,7 +65,8 @@ impl LocalArgs {
         if !data.join("member/wal").is_dir() {
             return Err(LocalError::NoData(data));
         }
-        // This comes first, or the agent would undo the rest. A full disk must not block it.
+        // The flag comes first, or the agent would undo the rest. A failure to write it is only a
+        // warning, because a full disk must not block the release.
         let flag = paths.released_flag();
         if let Err(error) = files::write_text(&flag, b"") {
             errln!("Warning: {}: {error}; the agent may adopt this node again", flag.display());

@@ -1,4 +1,4 @@
-//! `etcd-operator adopt` and `release`. The controller does the work, and goes on without them.
+//! `etcd-operator adopt` and `release`. The controller does the work, and continues without them.
 
 pub mod adopt;
 mod discover;
@@ -56,8 +56,8 @@ impl CommandError for KubeadmError {
     }
 }
 
-/// Whether `status.reason` says that an attempt has failed. Only then does `--retry` start another,
-/// or running the same command again to follow an attempt would excuse its failure in advance.
+/// Whether `status.reason` says that an attempt has failed. `--retry` starts another attempt only
+/// then. Otherwise, running the command again to follow an attempt would hide its later failure.
 fn has_failed(reason: &str) -> bool {
     reason.parse() == Ok(HoldReason::AdoptionFailed)
 }

@@ -15,7 +15,7 @@ use crate::install::objects::text;
 
 /// The most that the member's pod, the relay, the agent and two controllers request together.
 const REQUESTS: [(&str, &str); 2] = [("cpu", "250m"), ("memory", "228Mi")];
-/// The kubelet's signals for disk space. It does not say which of them is the backups' disk.
+/// The kubelet's signals for disk space. Any of them may be about the disk of the backups.
 const SIGNALS: [&str; 3] = ["nodefs.available", "imagefs.available", "containerfs.available"];
 const KUBELET_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -72,7 +72,7 @@ fn requested(pod: &Pod, resource: &str) -> u128 {
 }
 
 /// The backup reserve that matches the kubelets' eviction thresholds. Returns `None` if the default
-/// does, or if a kubelet does not tell.
+/// does, or if a kubelet does not report its configuration.
 pub(super) async fn backup_reserve(client: &Client, nodes: &[Node]) -> Option<u64> {
     let of_node = async |node: &Node| {
         let path = format!("/api/v1/nodes/{}/proxy/configz", node.name_any());
@@ -83,11 +83,11 @@ pub(super) async fn backup_reserve(client: &Client, nodes: &[Node]) -> Option<u6
     reserve_for(all?.into_iter().max()?)
 }
 
-/// The reserve is a point above the threshold, so that the next write of a log evicts nothing. Even
-/// without a threshold, etcd needs space for a defragmentation.
+/// The reserve is one percentage point above the threshold, so that a growing log does not cause an
+/// eviction right after a backup. It is at least 5%, because etcd needs space to defragment.
 fn reserve_for(threshold: u64) -> Option<u64> {
     let reserve = threshold.saturating_add(1).clamp(5, 90);
-    // That value is the default, with which backups may go further.
+    // Skip the default value, because with it small backups may use a part of the reserve.
     let reserve = reserve + u64::from(reserve == DiskReserve::PERCENT);
     (threshold != DiskReserve::EVICTION_PERCENT).then_some(reserve)
 }

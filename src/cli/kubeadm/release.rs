@@ -67,7 +67,7 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     match adopted {
         Some(cluster) => release_cluster(args, &client, &installed.namespace, cluster).await?,
         // An earlier run may have been interrupted after it had deleted the EtcdCluster.
-        None if installed.kubeadm_pki().is_some() || installed.controller.is_none() => {}
+        None if !installed.mode().needs_pivot || installed.controller.is_none() => {}
         None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
     }
     delete_members(&client, &installed.namespace).await?;
@@ -85,7 +85,7 @@ async fn release_cluster(
     namespace: &str,
     adopted: &Value,
 ) -> Result<(), KubeadmError> {
-    let name = text(adopted, "/metadata/name").unwrap_or_default();
+    let name = objects::name(adopted);
     let attempt = adopted.pointer("/spec/kubeadm/attempt").and_then(Value::as_u64).unwrap_or(0);
     let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
     let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
@@ -101,7 +101,8 @@ async fn release_cluster(
     Ok(())
 }
 
-/// The EtcdMembers of a datastore are not garbage-collected.
+/// Deletes the released EtcdMembers. Those of a datastore have no owner, so they are not
+/// garbage-collected.
 async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallError> {
     let api = Api::<EtcdMember>::namespaced(client.clone(), namespace);
     let members = match objects::list(api.clone(), CLUSTER_LABEL).await {

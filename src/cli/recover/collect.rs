@@ -150,7 +150,7 @@ fn data_dirs(
 }
 
 fn member_names(paths: &Paths, own_name: Option<&str>) -> Result<Vec<String>, RecoverError> {
-    if paths.layout == Layout::Kubeadm {
+    if paths.layout != Layout::PerMember {
         return Ok(vec![own_name.unwrap_or_default().to_owned()]);
     }
     let entries = match std::fs::read_dir(&paths.data) {

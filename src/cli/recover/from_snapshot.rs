@@ -11,7 +11,6 @@ use etcd_operator_backup::{
 };
 use etcd_operator_node::contract::{Paths, Source};
 use etcd_operator_node::files;
-use etcd_operator_node::order::is_self_hosted;
 use etcd_operator_node::recover::check_backup_version;
 
 use super::collect::collect;
@@ -22,6 +21,7 @@ use super::preconditions::{
 use super::report::Report;
 use super::request::{RebuildFlags, Request, next_lineage};
 use super::target::Target;
+use crate::mode::Mode;
 use crate::output::outln;
 
 /// The size of a segment of etcd's log. etcd does not start without space for one.
@@ -131,7 +131,7 @@ async fn check_staged(
 ) -> Result<(), RecoverError> {
     check_space(paths, db_bytes / DB_COPIES)?;
     check_backup_version(&report.etcd_version, snapshot)?;
-    if is_self_hosted(&report.own_endpoint) {
+    if Mode::of_node(paths, Some(&report.own_endpoint)).is_datastore {
         has_cluster(snapshot, &report.namespace, &report.cluster, None)?;
     }
     check_others_stopped(paths, report).await

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::{Layout, Order, Paths};
+use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
@@ -19,6 +19,7 @@ use super::collect::DB_FILE;
 use super::error::RecoverError;
 use super::secret;
 use super::target::{Target, keeper_state};
+use crate::mode::Mode;
 use crate::output::outln;
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
@@ -78,7 +79,7 @@ struct Addresses {
 impl RenewCerts {
     pub(super) fn run(self) -> Result<(), RecoverError> {
         let (paths, node) = (self.target.paths(), self.target.node_name());
-        if paths.layout == Layout::Kubeadm {
+        if !Mode::of_node(&paths, None).manages_certificates {
             return Err(RecoverError::KubeadmCertificates);
         }
         let (order, peers) = member(&paths)?;

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::overview::Certificate;
 use crate::links::BACKUP;
+use crate::mode::Mode;
 
 /// A certificate that expires sooner was not renewed in time. The alert EtcdCertificateExpires has
 /// the same limit.
@@ -144,7 +145,7 @@ pub(super) fn expiry(certificate: &Certificate, now: Timestamp) -> Option<Notice
 /// and a defragmentation cannot corrupt a member that receives a snapshot (etcd#20271).
 const FIXED_VERSIONS: [EtcdVersion; 2] = [EtcdVersion::new(3, 5, 23), EtcdVersion::new(3, 6, 5)];
 
-pub(super) fn old_etcd(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Notice> {
+pub(super) fn old_etcd(mode: Mode, status: &EtcdClusterStatus) -> Option<Notice> {
     let versions = status.member_states.iter().filter_map(|it| EtcdVersion::parse(&it.version));
     let outdated = versions.filter_map(|runs| {
         let fixed =
@@ -152,7 +153,7 @@ pub(super) fn old_etcd(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Opt
         Some((runs, fixed))
     });
     let (runs, fixed) = outdated.min()?;
-    let means = if cluster.spec.kubeadm.is_some() { "`kubeadm upgrade`" } else { "spec.version" };
+    let means = mode.etcd_upgraded_with;
     Some(Notice {
         subject: format!("etcd {runs}"),
         reason: String::new(),

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::notices::{self, Notice};
 use crate::kubectl::lease::{Leadership, NO_LEADER_ALERT};
 use crate::kubectl::verdict::Verdict;
+use crate::mode::Mode;
 
 /// What was read from the API.
 pub(super) struct Observed {
@@ -102,7 +103,7 @@ impl Observed {
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(certificates.first().and_then(|first| notices::expiry(first, self.now)));
-        notices.extend(notices::old_etcd(&self.cluster, &status));
+        notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
         notices.extend(backup.is_none().then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_drill));
