@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use clap::Args;
@@ -12,6 +13,9 @@ use etcd_operator_controller::{ControllerArgs, LeaseTimes, Metrics, RollOutTimer
 use etcd_operator_keeper::{KeeperArgs, KubeadmArgs};
 use etcd_operator_node::kubeadm::{Arguments, HELD};
 use etcd_operator_types::url;
+
+static DEFAULT_RELAY_PORT: LazyLock<String> =
+    LazyLock::new(|| etcd_operator_relay::DEFAULT_PORT.to_string());
 
 /// How to reach the Kubernetes API.
 #[derive(Args, Clone, Debug)]
@@ -117,7 +121,7 @@ pub struct ControllerFlags {
         value_parser = metrics_address,
         value_name = "IP:PORT"
     )]
-    metrics_address: MetricsAddress,
+    metrics_address: OrOff<SocketAddr>,
     /// Also manage standalone EtcdClusters, those without spec.selfHosted. Needs the permissions in
     /// deploy/standalone.yaml.
     #[arg(long, env = "ETCD_OPERATOR_STANDALONE")]
@@ -127,11 +131,11 @@ pub struct ControllerFlags {
     #[arg(
         long,
         env = "ETCD_OPERATOR_RELAY_PORT",
-        default_value_t = RelayPort(Some(etcd_operator_relay::DEFAULT_PORT)),
+        default_value = DEFAULT_RELAY_PORT.as_str(),
         value_parser = relay_port,
         value_name = "PORT"
     )]
-    relay_port: RelayPort,
+    relay_port: OrOff<u16>,
     /// How long other replicas wait before they take over the leader Lease.
     #[arg(long, default_value_t = 15, value_name = "SECONDS")]
     lease_duration: u64,
@@ -143,35 +147,21 @@ pub struct ControllerFlags {
     lease_retry: u64,
 }
 
-#[derive(Clone, Copy, Debug)]
-struct MetricsAddress(Option<SocketAddr>);
+/// The value of a flag that may be "off".
+#[derive(Clone, Copy)]
+struct OrOff<T>(Option<T>);
 
-fn metrics_address(text: &str) -> Result<MetricsAddress, &'static str> {
-    match text {
-        "off" => Ok(MetricsAddress(None)),
-        address => address
-            .parse()
-            .map(|address| MetricsAddress(Some(address)))
-            .map_err(|_| "expected <IP>:<port>, or off"),
-    }
+fn metrics_address(text: &str) -> Result<OrOff<SocketAddr>, &'static str> {
+    or_off(text, text.parse().ok()).ok_or("expected <IP>:<port>, or off")
 }
 
-#[derive(Clone, Copy, Debug)]
-struct RelayPort(Option<u16>);
-
-impl std::fmt::Display for RelayPort {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.0.map_or_else(|| "off".to_owned(), |port| port.to_string()))
-    }
-}
-
-fn relay_port(text: &str) -> Result<RelayPort, &'static str> {
+fn relay_port(text: &str) -> Result<OrOff<u16>, &'static str> {
     let port = text.parse().ok().filter(|port| (1..u16::MAX).contains(port));
-    if port.is_some() || text == "off" {
-        Ok(RelayPort(port))
-    } else {
-        Err("expected a port from 1 to 65534, or off")
-    }
+    or_off(text, port).ok_or("expected a port from 1 to 65534, or off")
+}
+
+fn or_off<T>(text: &str, parsed: Option<T>) -> Option<OrOff<T>> {
+    (parsed.is_some() || text == "off").then_some(OrOff(parsed))
 }
 
 impl From<ControllerFlags> for ControllerArgs {

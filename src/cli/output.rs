@@ -1,15 +1,11 @@
-//! Output that the commands share: tables, sizes, durations, colours and progress bars.
+//! Output that the commands share: tables, sizes, durations and colours.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use etcd_operator_client::clock::{self, Instant};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressStyle;
 use tabwriter::TabWriter;
-
-/// How often progress is printed where it cannot be redrawn, as in a log file.
-const PLAIN_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// The `--output` flag.
 #[derive(Args, Clone, Copy)]
@@ -138,39 +134,6 @@ impl Theme {
 
     pub(crate) fn paint(self, color: Color, text: &str) -> String {
         if self.color { format!("\x1b[{}m{text}\x1b[0m", color as u8) } else { text.to_owned() }
-    }
-}
-
-/// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The
-/// bar is cleared on drop.
-pub(crate) struct TransferBar {
-    bar: ProgressBar,
-    printed: Instant,
-}
-
-impl TransferBar {
-    pub(crate) fn new() -> Self {
-        let style = style("{msg} [{wide_bar}] {percent}%").progress_chars("=> ");
-        Self {
-            bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
-                .with_style(style),
-            printed: clock::instant(),
-        }
-    }
-
-    /// Reports that `done` of `total` bytes have been `verb` ("read", "verified").
-    pub(crate) fn update(&mut self, verb: &str, done: u64, total: u64) {
-        let text = format!("{} of {} {verb}", size(done), size(total));
-        if !self.bar.is_hidden() {
-            self.bar.update(|state| {
-                state.set_len(total);
-                state.set_pos(done.min(total));
-            });
-            self.bar.set_message(text);
-        } else if self.printed.elapsed() >= PLAIN_PROGRESS_EVERY {
-            self.printed = clock::instant();
-            eprintln!("{text} ({}%)", (done.saturating_mul(100) / total.max(1)).min(100));
-        }
     }
 }
 

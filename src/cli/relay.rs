@@ -21,7 +21,7 @@ use etcd_operator_types::url::{canonical, strict_address};
 
 use crate::output::outln;
 use crate::recover;
-use crate::runtime::{self, Threads};
+use crate::runtime;
 
 /// `etcd-operator relay …`.
 #[derive(Args)]
@@ -266,7 +266,8 @@ pub fn main(args: RelayArgs) -> ExitCode {
 /// Runs a relay process on one thread, so that no request has to wake up another thread.
 fn run(process: impl Future<Output = Result<(), RelayError>>) -> ExitCode {
     start_logging();
-    let result = runtime::build(Threads::Current).map_err(RelayError::Io).and_then(|runtime| {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result = runtime.map_err(RelayError::Io).and_then(|runtime| {
         let result = runtime.block_on(process);
         // A disk that hangs must not hold up the exit.
         runtime.shutdown_background();

@@ -1,36 +1,15 @@
 //! The async runtime in which a command runs, and the exit code of a failure.
 
 use std::fmt::Display;
-use std::io;
 use std::process::ExitCode;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use crate::output::errln;
 
 /// Without optimization, as in the demo, a reconcile needs more than tokio's 2 MiB. Only pages that
 /// are used take memory.
 const WORKER_STACK_BYTES: usize = 8 << 20;
-
-/// The threads that run a command's tasks.
-#[derive(Clone, Copy)]
-pub(crate) enum Threads {
-    /// Only the calling thread.
-    Current,
-    /// Two worker threads besides the calling one.
-    Workers,
-}
-
-pub(crate) fn build(threads: Threads) -> io::Result<Runtime> {
-    match threads {
-        Threads::Current => Builder::new_current_thread().enable_all().build(),
-        Threads::Workers => Builder::new_multi_thread()
-            .worker_threads(2)
-            .thread_stack_size(WORKER_STACK_BYTES)
-            .enable_all()
-            .build(),
-    }
-}
 
 /// An error that ends a command.
 pub(crate) trait CommandError: Display {
@@ -43,7 +22,7 @@ pub(crate) fn command<E: CommandError>(
     name: &str,
     work: impl Future<Output = Result<u8, E>>,
 ) -> ExitCode {
-    run(Threads::Current, async {
+    run(Builder::new_current_thread(), async {
         ExitCode::from(work.await.unwrap_or_else(|error| {
             errln!("{name}: {error}");
             error.exit_code()
@@ -51,16 +30,18 @@ pub(crate) fn command<E: CommandError>(
     })
 }
 
-fn run(threads: Threads, command: impl Future<Output = ExitCode>) -> ExitCode {
-    match build(threads) {
+/// Runs an async command with worker threads, and reports its error.
+pub fn block_on<E: Display>(command: impl Future<Output = Result<(), E>>) -> ExitCode {
+    let mut runtime = Builder::new_multi_thread();
+    runtime.worker_threads(2).thread_stack_size(WORKER_STACK_BYTES);
+    run(runtime, async { exit_code(command.await) })
+}
+
+fn run(mut runtime: Builder, command: impl Future<Output = ExitCode>) -> ExitCode {
+    match runtime.enable_all().build() {
         Ok(runtime) => runtime.block_on(command),
         Err(error) => fail(&format!("cannot start: {error}")),
     }
-}
-
-/// Runs an async command with worker threads, and reports its error.
-pub fn block_on<E: Display>(command: impl Future<Output = Result<(), E>>) -> ExitCode {
-    run(Threads::Workers, async { exit_code(command.await) })
 }
 
 /// Prints the error, if there is one, and returns exit code 0 or 1.

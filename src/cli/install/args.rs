@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
+use etcd_operator_api::validate::is_name;
 use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
 
 use super::kubeadm::KubeadmDirs;
@@ -197,37 +198,27 @@ pub(crate) fn image(text: &str) -> Result<String, String> {
         && text.ends_with(|c: char| c.is_ascii_alphanumeric())
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "./:@_-".contains(c))
         && !text.contains("//");
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected REPOSITORY:TAG or REPOSITORY@DIGEST, without a scheme".into())
+    accept(text, is_valid, "REPOSITORY:TAG or REPOSITORY@DIGEST, without a scheme")
 }
 
 fn repository(text: &str) -> Result<String, String> {
-    let has_tag =
-        text.contains('@') || text.rsplit('/').next().is_some_and(|last| last.contains(':'));
-    if has_tag {
+    if text.contains('@') || text.rsplit('/').next().is_some_and(|last| last.contains(':')) {
         return Err("leave out the tag: it follows from the EtcdCluster's spec.version".into());
     }
     let is_valid = image(text).is_ok() && !text.contains(|c: char| c.is_ascii_uppercase());
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected a lower-case image repository, without a scheme".into())
+    accept(text, is_valid, "a lower-case image repository, without a scheme")
 }
 
-fn is_label(text: &str, longest: usize) -> bool {
-    (1..=longest).contains(&text.len())
-        && text.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
-        && !text.starts_with('-')
-        && !text.ends_with('-')
+pub(crate) fn is_label(text: &str, longest: usize) -> bool {
+    is_name(text) && !text.contains('.') && text.len() <= longest
 }
 
 fn label(text: &str, longest: usize) -> Result<String, String> {
-    let expected =
-        || format!("expected at most {longest} lower-case letters, digits and inner '-'");
-    is_label(text, longest).then(|| text.to_owned()).ok_or_else(expected)
+    let expected = format!("at most {longest} lower-case letters, digits and inner '-'");
+    accept(text, is_label(text, longest), &expected)
 }
 
-pub(crate) fn namespace(text: &str) -> Result<String, String> {
+pub(super) fn namespace(text: &str) -> Result<String, String> {
     label(text, 63)
 }
 
@@ -237,8 +228,10 @@ fn cluster_name(text: &str) -> Result<String, String> {
 }
 
 pub(crate) fn object_name(text: &str) -> Result<String, String> {
-    let is_valid = text.len() <= 253 && text.split('.').all(|part| is_label(part, 253));
-    is_valid
-        .then(|| text.to_owned())
-        .ok_or_else(|| "expected lower-case letters, digits and inner '-' or '.'".into())
+    let is_valid = text.len() <= 253 && text.split('.').all(is_name);
+    accept(text, is_valid, "lower-case letters, digits and inner '-' or '.'")
+}
+
+fn accept(text: &str, is_valid: bool, expected: &str) -> Result<String, String> {
+    if is_valid { Ok(text.to_owned()) } else { Err(format!("expected {expected}")) }
 }

@@ -47,14 +47,12 @@ impl CaPair {
             .filter(|file| *file != cert_file)
             .map(|file| read_file("--ca-key", file))
             .transpose()?;
-        Self::parse(&cert, key.as_ref().unwrap_or(&cert)).and_then(Self::unexpired).map_err(
-            |error| {
-                let key_flag = key_file
-                    .map(|file| format!(" --ca-key {}", file.display()))
-                    .unwrap_or_default();
-                InstallError::Usage(format!("--ca-cert {}{key_flag}: {error}", cert_file.display()))
-            },
-        )
+        let pair = Self::parse(&cert, key.as_ref().unwrap_or(&cert)).and_then(Self::unexpired);
+        pair.map_err(|error| {
+            let key_flag = key_file.map(|file| format!(" --ca-key {}", file.display()));
+            let (cert_file, key_flag) = (cert_file.display(), key_flag.unwrap_or_default());
+            InstallError::Usage(format!("--ca-cert {cert_file}{key_flag}: {error}"))
+        })
     }
 
     fn parse(cert: &[u8], key: &[u8]) -> Result<Self, CaError> {
@@ -85,14 +83,8 @@ pub(super) fn to_write(
 ) -> Result<Option<CaPair>, SecretProblem> {
     let Some(secret) = secret else { return given.map(Some).ok_or(SecretProblem::Missing) };
     let secret: Secret = serde_json::from_value(secret.clone()).unwrap_or_default();
-    let field = |name: &str| {
-        secret
-            .data
-            .as_ref()
-            .and_then(|data| data.get(name))
-            .map(|bytes| bytes.0.as_slice())
-            .unwrap_or_default()
-    };
+    let data = secret.data.unwrap_or_default();
+    let field = |name: &str| data.get(name).map(|bytes| bytes.0.as_slice()).unwrap_or_default();
     let (cert, key) = (field("tls.crt"), field("tls.key"));
     let existing = CaPair::parse(cert, key).map_err(SecretProblem::Unusable)?;
     let merged = match given {
@@ -108,7 +100,7 @@ pub(super) fn to_write(
     if merged == existing {
         return Ok(None);
     }
-    Ok(Some(CaPair { secret_type: secret.type_.clone().unwrap_or(merged.secret_type), ..merged }))
+    Ok(Some(CaPair { secret_type: secret.type_.unwrap_or(merged.secret_type), ..merged }))
 }
 
 pub(crate) fn read_file(flag: &str, path: &Path) -> Result<Vec<u8>, InstallError> {

@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use etcd_operator_node::kubeadm::Member;
 use serde_json::{Value, json};
 
+use super::names::{MOUNTS, VOLUMES};
 use super::objects::{items, set, text};
 use crate::mode::Mode;
 
 /// The names of the agent's volumes start with these.
 const KUBEADM_PKI: &str = "kubeadm-pki";
 const KUBEADM_DATA: &str = "kubeadm-data";
-const VOLUMES: &str = "/spec/template/spec/volumes";
-const MOUNTS: &str = "/spec/template/spec/containers/0/volumeMounts";
 
 /// The directories with the certificates and the data of kubeadm's members.
 #[derive(Clone, Debug, Default)]

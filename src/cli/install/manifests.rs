@@ -10,10 +10,10 @@ use super::desired::Desired;
 use super::error::InstallError;
 use super::installed::Installed;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, POD_SECURITY_LABEL,
-    PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE,
+    AGENT, ARGS, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, ENV, GROUP, MOUNTS,
+    POD_SECURITY_LABEL, PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE, VOLUMES,
 };
-use super::objects::{Cleanup, Id, items, items_mut, set, text};
+use super::objects::{Cleanup, Id, items, items_mut, set, strings, text};
 use super::settings;
 
 const CRDS: [&str; 4] = [
@@ -37,7 +37,7 @@ const KEPT_FIELDS: [&str; 6] = [
     "/spec/template/spec/nodeSelector",
     "/spec/template/spec/tolerations",
     "/spec/template/spec/imagePullSecrets",
-    "/spec/template/spec/containers/0/args",
+    ARGS,
     "/spec/template/spec/containers/0/resources",
     "/spec/template/spec/containers/0/securityContext/seLinuxOptions",
 ];
@@ -179,6 +179,7 @@ fn namespace(desired: &Desired, installed: &Installed) -> Option<Value> {
 /// Puts the cluster's and the Secrets' names into the rules. Names that the installed Role grants
 /// stay, after the current ones, and so do rules that were added to it.
 fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>) {
+    const NAMES: &str = "/resourceNames";
     let installed = installed.map_or(&[][..], |role| items(role, "/rules"));
     let is_alike = |one: &Value, other: &Value| {
         ["apiGroups", "resources", "verbs"].iter().all(|key| one.get(key) == other.get(key))
@@ -187,21 +188,14 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
     for rule in
         items_mut(role, "/rules").iter_mut().filter(|rule| rule.get("resourceNames").is_some())
     {
-        let names = |rule: &Value| -> Vec<String> {
-            items(rule, "/resourceNames")
-                .iter()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect()
-        };
-        let mut all: Vec<String> = names(rule)
-            .iter()
-            .map(|name| match name.as_str() {
+        let mut all: Vec<String> = strings(rule, NAMES)
+            .map(|name| match name {
                 DEFAULT_CA_SECRET => desired.ca_secret.clone(),
                 other => other.replace(DEFAULT_CLUSTER, &desired.cluster),
             })
             .collect();
-        let earlier = installed.iter().filter(|other| is_alike(other, rule)).flat_map(names);
+        let alike = installed.iter().filter(|other| is_alike(other, rule));
+        let earlier = alike.flat_map(|other| strings(other, NAMES)).map(str::to_owned);
         let added = if text(rule, "/resources/0") == Some("secrets") {
             desired.backup_secrets.as_slice()
         } else {
@@ -212,7 +206,7 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
                 all.push(name);
             }
         }
-        set(rule, "/resourceNames", all);
+        set(rule, NAMES, all);
     }
     let own = items(role, "/rules");
     let added = installed.iter().filter(|rule| !own.iter().any(|own| is_alike(own, rule)));
@@ -241,7 +235,6 @@ fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option
     }
     set(workload, "/spec/template/spec/containers/0/image", desired.image.as_str());
     if desired.mode.uses_local_api_server {
-        const ENV: &str = "/spec/template/spec/containers/0/env";
         let source = json!({"fieldRef": {"fieldPath": "status.hostIP"}});
         let all =
             [items(workload, ENV), &[json!({"name": "NODE_IP", "valueFrom": source})]].concat();
@@ -258,10 +251,9 @@ fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option
 
 fn customize_agent(agent: &mut Value, desired: &Desired) {
     for (which, mount) in &desired.mounts {
-        for (list, field, path) in [
-            ("/spec/template/spec/volumes", "/hostPath/path", &mount.host),
-            ("/spec/template/spec/containers/0/volumeMounts", "/mountPath", &mount.container),
-        ] {
+        for (list, field, path) in
+            [(VOLUMES, "/hostPath/path", &mount.host), (MOUNTS, "/mountPath", &mount.container)]
+        {
             let named = items_mut(agent, list)
                 .iter_mut()
                 .filter(|item| text(item, "/name") == Some(which.volume()));

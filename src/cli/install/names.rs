@@ -13,3 +13,9 @@ pub(super) const CONFIG_MAP: &str = "etcd-operator";
 pub(super) const POD_SECURITY_LABEL: &str = "pod-security.kubernetes.io/enforce";
 /// In the protection policy's condition, the quoted name of the CA's Secret follows this text.
 pub(super) const SECRET_NAME_IN_POLICY: &str = "oldObject.metadata.name == ";
+
+// JSON pointers into a workload.
+pub(super) const VOLUMES: &str = "/spec/template/spec/volumes";
+pub(super) const MOUNTS: &str = "/spec/template/spec/containers/0/volumeMounts";
+pub(super) const ARGS: &str = "/spec/template/spec/containers/0/args";
+pub(super) const ENV: &str = "/spec/template/spec/containers/0/env";

@@ -219,6 +219,19 @@ pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
     object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
 }
 
+/// The strings of a list.
+pub(super) fn strings<'a>(
+    object: &'a Value,
+    pointer: &str,
+) -> impl Iterator<Item = &'a str> + use<'a> {
+    items(object, pointer).iter().filter_map(Value::as_str)
+}
+
+/// The item of a list that has this name.
+pub(super) fn named<'a>(object: &'a Value, pointer: &str, name: &str) -> Option<&'a Value> {
+    items(object, pointer).iter().find(|item| text(item, "/name") == Some(name))
+}
+
 pub(crate) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
     object
         .pointer_mut(pointer)

@@ -8,7 +8,8 @@ use serde_json::Value;
 
 use super::args::InstallArgs;
 use super::kubeadm::uses_data_root;
-use super::objects::{items, text};
+use super::names::{ARGS, ENV, MOUNTS, VOLUMES};
+use super::objects::{named, strings, text};
 use super::settings::Settings;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -88,26 +89,15 @@ impl NodePath {
     /// A value in the container's own `args` or `env`, which takes precedence over the ConfigMap.
     pub(super) fn in_container(self, agent: &Value) -> Option<&str> {
         let key = self.setting()?;
-        let args: Vec<&str> = items(agent, "/spec/template/spec/containers/0/args")
-            .iter()
-            .filter_map(Value::as_str)
-            .collect();
-        let variable = items(agent, "/spec/template/spec/containers/0/env")
-            .iter()
-            .find(|var| text(var, "/name") == Some(key));
-        flag_value(&args, self.flag()).or_else(|| text(variable?, "/value"))
+        let args = Vec::from_iter(strings(agent, ARGS));
+        flag_value(&args, self.flag()).or_else(|| text(named(agent, ENV, key)?, "/value"))
     }
 
     /// How the installed agent mounts it.
     pub(super) fn mount(self, agent: &Value) -> Option<Mount> {
-        let named = |list| {
-            items(agent, list).iter().find(|item| text(item, "/name") == Some(self.volume()))
-        };
-        Some(Mount {
-            host: text(named("/spec/template/spec/volumes")?, "/hostPath/path")?.to_owned(),
-            container: text(named("/spec/template/spec/containers/0/volumeMounts")?, "/mountPath")?
-                .to_owned(),
-        })
+        let host = text(named(agent, VOLUMES, self.volume())?, "/hostPath/path")?;
+        let container = text(named(agent, MOUNTS, self.volume())?, "/mountPath")?;
+        Some(Mount { host: host.to_owned(), container: container.to_owned() })
     }
 
     /// What a running member uses. Its keeper is given `<root>/<namespace>/<cluster>`.
@@ -117,16 +107,8 @@ impl NodePath {
             Self::DataRoot => "--data",
             Self::StaticPods | Self::BootData => return None,
         };
-        let command: Vec<&str> = pod
-            .spec
-            .as_ref()?
-            .containers
-            .first()?
-            .command
-            .iter()
-            .flatten()
-            .map(String::as_str)
-            .collect();
+        let keeper = pod.spec.as_ref()?.containers.first()?;
+        let command: Vec<&str> = keeper.command.iter().flatten().map(String::as_str).collect();
         let (dir, path) = (flag_value(&command, "--dir")?, Path::new(flag_value(&command, flag)?));
         let root = match self {
             // Neither an adopted cluster nor one that was created on a kubeadm node uses the data

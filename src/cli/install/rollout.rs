@@ -18,6 +18,7 @@ use super::objects::{self, Id, items, text};
 use crate::output::{count, errln};
 use crate::progress::Follower;
 
+const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
 
@@ -104,10 +105,9 @@ impl State {
             nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
-        let ours = ListParams::default().labels(
-            "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in \
-                (controller,agent)",
-        );
+        let ours =
+            format!("app.kubernetes.io/name=etcd-operator,{COMPONENT_LABEL} in (controller,agent)");
+        let ours = ListParams::default().labels(&ours);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
             let has_exited = matches!(
@@ -175,12 +175,8 @@ impl State {
 
     fn summary(&self) -> String {
         let of = |component: &str| {
-            let is_one = |pod: &&Pod| {
-                pod.labels()
-                    .get("app.kubernetes.io/component")
-                    .is_some_and(|label| label == component)
-            };
-            count(self.pods.iter().filter(is_one).count(), component)
+            let labels = self.pods.iter().filter_map(|pod| pod.labels().get(COMPONENT_LABEL));
+            count(labels.filter(|label| *label == component).count(), component)
         };
         let skipped = if self.unreachable.is_empty() {
             String::new()
@@ -194,11 +190,8 @@ impl State {
         let mut problems = self.pending_rollouts();
         for pod in self.pods.iter().filter(|pod| !is_ready(pod)) {
             let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
-            problems.push(format!(
-                "pod {}{place}: {}",
-                pod.name_any(),
-                why_not_ready(client, namespace, pod).await
-            ));
+            let why = why_not_ready(client, namespace, pod).await;
+            problems.push(format!("pod {}{place}: {why}", pod.name_any()));
         }
         if problems.is_empty() {
             problems.push(format!(

@@ -13,7 +13,7 @@ use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, GROUP};
-use super::objects::{self, Id, items, name, text};
+use super::objects::{self, Id, items, name, strings, text};
 use crate::mode::Mode;
 use crate::output::{count, say};
 use crate::runtime;
@@ -204,10 +204,7 @@ fn left_by_the_controller(installed: &Installed) -> Vec<Id> {
                 Some("configmaps") => ("v1", "ConfigMap", |name| name.ends_with("-endpoints")),
                 _ => continue,
             };
-        let names = items(rule, "/resourceNames")
-            .iter()
-            .filter_map(Value::as_str)
-            .filter(|name| is_ours(name));
+        let names = strings(rule, "/resourceNames").filter(|name| is_ours(name));
         ids.extend(names.map(|name| Id::new(api_version, kind, Some(&installed.namespace), name)));
     }
     ids

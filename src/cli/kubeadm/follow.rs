@@ -1,7 +1,6 @@
 //! Shows the operator's progress until there is an outcome: a checklist on a terminal, otherwise
 //! one line for each change.
 
-use std::cell::RefCell;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
@@ -24,53 +23,30 @@ const READ_TIMEOUT: Duration = Duration::from_secs(20);
 const NOT_RECONCILED: &str = "Waiting for the controller to reconcile the EtcdCluster; see its log";
 
 /// Waits until the goal is reached. `requested` is the EtcdCluster as the command has written it.
+/// API errors are retried, because etcd is being restarted.
 pub(super) async fn follow(
     api: &Api<EtcdCluster>,
     requested: &EtcdCluster,
     goal: Goal,
     timeout: Duration,
 ) -> Result<AdoptionStatus, KubeadmError> {
-    let view = RefCell::new(View {
-        goal,
-        started: clock::instant(),
-        screen: Screen::new(),
-        checklist: Checklist::new(),
-        adoption: requested.status.clone().and_then(|it| it.kubeadm).unwrap_or_default(),
-        notice: None,
-        remark: None,
-    });
-    let result = tokio::select! {
-        result = poll(api, requested, goal, timeout, &view) => result,
-        never = redraw(|| view.borrow().draw()) => match never {},
-    };
-    view.into_inner().close(&result);
-    result
-}
-
-/// API errors are retried, because etcd is being restarted.
-async fn poll(
-    api: &Api<EtcdCluster>,
-    requested: &EtcdCluster,
-    goal: Goal,
-    timeout: Duration,
-    view: &RefCell<View>,
-) -> Result<AdoptionStatus, KubeadmError> {
     let (name, generation) = (requested.name_any(), requested.metadata.generation.unwrap_or(0));
+    let mut view = View::new(goal, requested);
     let (mut follower, mut block) = (Follower::new(timeout), BlockTimer::default());
-    if !view.borrow().screen.is_live() {
+    if !view.screen.is_live() {
         follower = follower.printing(log_line);
     }
     follower.set_waiting_for(NOT_RECONCILED.into());
-    while follower.next_poll().await {
-        let waiting_for = match clock::within(READ_TIMEOUT, api.get_opt(&name)).await {
+    while view.draw_during(follower.next_poll()).await {
+        view.remark = match view.draw_during(clock::within(READ_TIMEOUT, api.get_opt(&name))).await
+        {
             Some(Ok(None)) => return Err(KubeadmError::Deleted(name)),
             Some(Ok(Some(EtcdCluster { status: Some(status), .. })))
                 if status.observed_generation >= generation =>
             {
-                view.borrow_mut().show(&status, &mut follower);
-                if let Some(done) = status.kubeadm.clone().filter(|it| goal.is_reached(it, &status))
-                {
-                    return Ok(done);
+                view.observe(&status, &mut follower);
+                if status.kubeadm.as_ref().is_some_and(|it| goal.is_reached(it, &status)) {
+                    return Ok(view.complete());
                 }
                 let EtcdClusterStatus { reason, message, .. } = status;
                 match block.observe(&reason, clock::instant(), grace_period) {
@@ -89,9 +65,8 @@ async fn poll(
                 "The API is slow to respond".into()
             }
         };
-        if !waiting_for.is_empty() {
-            view.borrow_mut().remark = Some(waiting_for.clone());
-            follower.set_waiting_for(waiting_for);
+        if !view.remark.is_empty() {
+            follower.set_waiting_for(view.remark.clone());
         }
     }
     Err(KubeadmError::TimedOut(follower.waiting_for().to_owned()))
@@ -120,12 +95,24 @@ struct View {
     checklist: Checklist<Stage>,
     adoption: AdoptionStatus,
     notice: Option<Notice>,
-    remark: Option<String>,
+    remark: String,
 }
 
 impl View {
-    fn show(&mut self, status: &EtcdClusterStatus, follower: &mut Follower) {
-        (self.notice, self.remark) = (Notice::blocked(status), None);
+    fn new(goal: Goal, requested: &EtcdCluster) -> Self {
+        Self {
+            goal,
+            started: clock::instant(),
+            screen: Screen::new(),
+            checklist: Checklist::new(),
+            adoption: requested.status.clone().and_then(|it| it.kubeadm).unwrap_or_default(),
+            notice: None,
+            remark: String::new(),
+        }
+    }
+
+    fn observe(&mut self, status: &EtcdClusterStatus, follower: &mut Follower) {
+        self.notice = Notice::blocked(status);
         let Some(adoption) = &status.kubeadm else { return };
         if let Some(backup) = &adoption.backup
             && adoption.backup != self.adoption.backup
@@ -157,12 +144,19 @@ impl View {
         });
     }
 
-    /// Draws the last frame.
-    fn close(mut self, result: &Result<AdoptionStatus, KubeadmError>) {
-        if result.is_ok() {
-            self.checklist.complete(self.started.elapsed());
+    async fn draw_during<T>(&self, wait: impl Future<Output = T>) -> T {
+        tokio::select! {
+            result = wait => result,
+            never = redraw(|| self.draw()) => match never {},
         }
+    }
+
+    /// Draws the last frame, and returns the last status.
+    fn complete(mut self) -> AdoptionStatus {
+        self.checklist.complete(self.started.elapsed());
+        self.remark.clear();
         self.draw();
+        self.adoption
     }
 }
 

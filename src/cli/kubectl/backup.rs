@@ -11,6 +11,7 @@ use etcd_operator_types::Timestamp;
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use serde::Serialize;
+use serde_json::json;
 
 use super::error::KubectlError;
 use super::format::{age, name_suffix, print_json};
@@ -36,19 +37,8 @@ impl Take {
     pub(super) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
         let cluster = session.cluster().await?.name_any();
         let name = self.name.unwrap_or_else(|| format!("manual-{}", name_suffix(clock::now())));
-        let spec = EtcdBackupSpec {
-            cluster_name: cluster,
-            etcd_endpoints: Vec::new(),
-            client_tls_secret: String::new(),
-            storage_type: Default::default(),
-            backup_policy: None,
-            suspend: false,
-            restore_drill: None,
-            node: None,
-            s3: None,
-            abs: None,
-            gcs: None,
-        };
+        // All other fields have their defaults.
+        let spec: EtcdBackupSpec = serde_json::from_value(json!({"clusterName": cluster}))?;
         let api = session.api::<EtcdBackup>();
         api.create(&PostParams::default(), &EtcdBackup::new(&name, spec)).await.map_err(
             |error| match error {

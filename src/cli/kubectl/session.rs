@@ -142,14 +142,14 @@ fn explain(
         }
         kube::Error::Service(timeout) if is_slow => KubectlError::Slow(timeout.to_string()),
         kube::Error::Api(status) => match status.code {
-            401 => KubectlError::Unauthenticated(status.message.clone()),
-            403 => KubectlError::Forbidden(status.message.clone()),
+            401 => KubectlError::Unauthenticated(status.message),
+            403 => KubectlError::Forbidden(status.message),
             // The object is missing, not its resource type.
             404 if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) => {
-                KubectlError::NotFound(status.message.clone())
+                KubectlError::NotFound(status.message)
             }
             404 => KubectlError::NotInstalled(what.to_owned()),
-            _ => KubectlError::Rejected(status.message.clone()),
+            _ => KubectlError::Rejected(status.message),
         },
         kube::Error::SerdeError(source) => KubectlError::Unparsable { url: url.to_owned(), source },
         other => KubectlError::Unreachable {

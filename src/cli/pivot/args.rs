@@ -10,6 +10,7 @@ use etcd_operator_types::url::strict_address;
 use super::error::PivotError;
 use super::stage::Goal;
 use crate::flags::ApiFlags;
+use crate::install::args::is_label;
 
 /// Flags of `pivot`.
 #[derive(Args, Clone, Debug)]
@@ -72,15 +73,8 @@ impl PivotArgs {
     /// Validates the flags that need no API.
     pub(super) fn validate(&self) -> Result<(), PivotError> {
         let usage = |text: String| Err(PivotError::Usage(text));
-        let is_dns_label = |name: &str| {
-            let is_alphanumeric =
-                |c: Option<char>| c.is_some_and(|c| c.is_ascii_lowercase() || c.is_ascii_digit());
-            is_alphanumeric(name.chars().next())
-                && is_alphanumeric(name.chars().last())
-                && name.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-')
-        };
         for (flag, name) in [("--name", &self.name), ("--namespace", &self.namespace)] {
-            if !is_dns_label(name) || name.len() > 40 {
+            if !is_label(name, 40) {
                 return usage(format!(
                     "{flag} {name:?}: must be at most 40 lowercase letters, digits and '-'"
                 ));

@@ -37,17 +37,9 @@ struct Observed {
     signalled_for: Option<Duration>,
     /// How long ago `kill` failed.
     kill_failed_for: Option<Duration>,
-    request_age: Age,
-}
-
-/// Whether a drain request was made before this command started.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Age {
-    #[default]
-    New,
-    /// It existed at the first reconcile. The controller that made it may be gone, and would then
-    /// not remove boot etcd during the drain. The current leader withdraws it.
-    Preexisting,
+    /// Whether the request existed at the first reconcile. The controller that made it may be gone,
+    /// and would then not remove boot etcd during the drain. The current leader withdraws it.
+    is_preexisting: bool,
 }
 
 /// Whether boot etcd is a member, according to the controller's last status.
@@ -61,23 +53,15 @@ enum Listed {
     Unclear,
 }
 
-/// The next step.
+/// The next step, with the ID of the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Action {
     Nothing,
     /// Tell the controller that this command is running.
-    ReportReady {
-        id: String,
-    },
-    Drain {
-        id: String,
-    },
-    Start {
-        id: String,
-    },
-    Kill {
-        id: String,
-    },
+    ReportReady(String),
+    Drain(String),
+    Start(String),
+    Kill(String),
 }
 
 fn next(observed: &Observed) -> Action {
@@ -92,7 +76,7 @@ fn next(observed: &Observed) -> Action {
             answer => {
                 let requested = observed.request.as_ref().map(|request| request.id.clone());
                 let id = requested.or_else(|| answer.as_ref().map(|answer| answer.id.clone()));
-                Action::Kill { id: id.unwrap_or_default() }
+                Action::Kill(id.unwrap_or_default())
             }
         };
     }
@@ -102,14 +86,14 @@ fn next(observed: &Observed) -> Action {
     let id = request.id.clone();
     match observed.answer.as_ref().filter(|answer| answer.id == id).map(|answer| answer.step) {
         // The request expired while this command was not running, and must not be carried out.
-        None if request.withdrawn => Action::ReportReady { id },
-        None if observed.request_age == Age::Preexisting => Action::Nothing,
-        None => Action::Drain { id },
+        None if request.withdrawn => Action::ReportReady(id),
+        None if observed.is_preexisting => Action::Nothing,
+        None => Action::Drain(id),
         // Boot etcd is signalled only once, even if an earlier run sent the signal.
         Some(CommandStep::Signalled)
             if observed.signalled_for.is_some_and(|ago| ago >= RESTART_AFTER) =>
         {
-            Action::Start { id }
+            Action::Start(id)
         }
         Some(
             CommandStep::Signalled
@@ -121,14 +105,6 @@ fn next(observed: &Observed) -> Action {
     }
 }
 
-/// What the last reconcile observed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum LastObserved {
-    Never,
-    BootIsMember,
-    BootIsRemoved,
-}
-
 /// Runs the program during one pivot.
 pub struct BootStopper {
     command: Arc<dyn BootCommand>,
@@ -137,7 +113,8 @@ pub struct BootStopper {
     kill_failed: Option<Instant>,
     /// The request that was open at the first reconcile.
     preexisting: Option<String>,
-    last_observed: LastObserved,
+    /// What the last reconcile observed, or `None` before the first.
+    last_observed: Option<Listed>,
     /// The request after which boot etcd was restarted.
     started: Option<String>,
     /// An answer that has not reached the API yet. It still counts, so that no step is repeated.
@@ -153,7 +130,7 @@ impl BootStopper {
             signalled: None,
             kill_failed: None,
             preexisting: None,
-            last_observed: LastObserved::Never,
+            last_observed: None,
             started: None,
             unsent: None,
         }
@@ -174,12 +151,12 @@ impl BootStopper {
         let observed = self.observe(cluster);
         let (id, step, note) = match next(&observed) {
             Action::Nothing => return self.send(api, name).await,
-            Action::ReportReady { id } => (id, CommandStep::Ready, None),
-            Action::Drain { id } => self.drain(id).await,
-            Action::Start { id } => {
+            Action::ReportReady(id) => (id, CommandStep::Ready, None),
+            Action::Drain(id) => self.drain(id).await,
+            Action::Start(id) => {
                 self.start(id, "Restarted boot etcd: it was still a member 10s after SIGTERM").await
             }
-            Action::Kill { id } => match self.command.call(Verb::Kill).await {
+            Action::Kill(id) => match self.command.call(Verb::Kill).await {
                 Ok(()) => {
                     (id, CommandStep::Gone, Some("Killed boot etcd after its removal".into()))
                 }
@@ -200,17 +177,13 @@ impl BootStopper {
     /// may have caused.
     pub(super) async fn reconcile_without_api(&mut self) -> Option<String> {
         let (id, at) = self.signalled.clone()?;
-        let is_finished =
-            self.last_observed == LastObserved::BootIsRemoved || self.started.as_ref() == Some(&id);
+        let is_removed = matches!(self.last_observed, Some(Listed::No | Listed::Unclear));
+        let is_finished = is_removed || self.started.as_ref() == Some(&id);
         if is_finished || at.elapsed() < RESTART_AFTER {
             return None;
         }
-        let (id, step, note) = self
-            .start(
-                id,
-                "Restarted boot etcd: the API did not confirm its removal within 10s of SIGTERM",
-            )
-            .await;
+        let note = "Restarted boot etcd: the API did not confirm its removal within 10s of SIGTERM";
+        let (id, step, note) = self.start(id, note).await;
         self.unsent = Some(CommandAnswer { id, step });
         note
     }
@@ -232,13 +205,8 @@ impl BootStopper {
             Err(why) => {
                 // Boot etcd may or may not have been signalled. If it is running, `start` does
                 // nothing.
-                let started = self
-                    .command
-                    .call(Verb::Start)
-                    .await
-                    .err()
-                    .map(|why| format!("; {why}"))
-                    .unwrap_or_default();
+                let started = self.command.call(Verb::Start).await;
+                let started = started.err().map(|why| format!("; {why}")).unwrap_or_default();
                 (id, CommandStep::Failed, Some(format!("Failed to stop boot etcd: {why}{started}")))
             }
         }
@@ -254,21 +222,17 @@ impl BootStopper {
         {
             self.signalled = Some((answer.id.clone(), clock::instant()));
         }
-        if self.last_observed == LastObserved::Never {
+        if self.last_observed.is_none() {
             self.preexisting = pivot.boot_drain.as_ref().map(|request| request.id.clone());
         }
         let boot = listed(cluster);
-        self.last_observed = if boot == Listed::Yes {
-            LastObserved::BootIsMember
-        } else {
-            LastObserved::BootIsRemoved
-        };
+        self.last_observed = Some(boot);
         let is_preexisting = pivot
             .boot_drain
             .as_ref()
             .is_some_and(|request| self.preexisting.as_ref() == Some(&request.id));
         Observed {
-            request_age: if is_preexisting { Age::Preexisting } else { Age::New },
+            is_preexisting,
             signalled_for: self.signalled.as_ref().map(|(_, at)| at.elapsed()),
             kill_failed_for: self.kill_failed.map(|at| at.elapsed()),
             boot,

@@ -38,15 +38,20 @@ pub(super) enum Outcome {
 
 impl Outcome {
     pub(super) fn exit_code(&self) -> u8 {
+        self.describe().0
+    }
+
+    /// The exit code, the name in JSON, and the words in the last line of text.
+    pub(super) fn describe(&self) -> (u8, &'static str, &'static str) {
         match self {
-            Self::Done { .. } => 0,
-            Self::TimedOutUnknown { .. } => 1,
-            Self::Blocked { .. } => 3,
-            Self::TimedOutBootMember { .. } => 4,
-            Self::TimedOutBootStopped { .. } => 5,
-            Self::Refused { .. } => 6,
-            // What a shell reports after SIGINT.
-            Self::Interrupted => 130,
+            Self::Done { .. } => (0, "done", "complete in"),
+            Self::TimedOutUnknown { .. } => (1, "timedOutUnknown", "timed out after"),
+            Self::Blocked { .. } => (3, "held", "blocked after"),
+            Self::TimedOutBootMember { .. } => (4, "timedOut", "timed out after"),
+            Self::TimedOutBootStopped { .. } => (5, "timedOutBootStopped", "timed out after"),
+            Self::Refused { .. } => (6, "refused", "refused after"),
+            // A shell reports this code after SIGINT.
+            Self::Interrupted => (130, "interrupted", "interrupted after"),
         }
     }
 }

@@ -31,15 +31,7 @@ pub(super) fn text(
         Goal::Check => "Check",
         Goal::Abort => "Abort",
     };
-    let result = match outcome {
-        Outcome::Done { .. } => "complete in",
-        Outcome::Blocked { .. } => "blocked after",
-        Outcome::TimedOutBootMember { .. }
-        | Outcome::TimedOutBootStopped { .. }
-        | Outcome::TimedOutUnknown { .. } => "timed out after",
-        Outcome::Refused { .. } => "refused after",
-        Outcome::Interrupted => "interrupted after",
-    };
+    let (_, _, result) = outcome.describe();
     let servers = etcd_servers
         .map(|list| format!("\nConfigure the API servers with:\n  --etcd-servers={list}"))
         .unwrap_or_default();
@@ -48,18 +40,10 @@ pub(super) fn text(
 
 /// The outcome as JSON.
 pub(super) fn json(args: &PivotArgs, outcome: &Outcome) -> Value {
-    let name = match outcome {
-        Outcome::Done { .. } => "done",
-        Outcome::Blocked { .. } => "held",
-        Outcome::TimedOutBootMember { .. } => "timedOut",
-        Outcome::TimedOutBootStopped { .. } => "timedOutBootStopped",
-        Outcome::TimedOutUnknown { .. } => "timedOutUnknown",
-        Outcome::Refused { .. } => "refused",
-        Outcome::Interrupted => "interrupted",
-    };
+    let (exit_code, name, _) = outcome.describe();
     let lines = message(args, outcome);
     let message = lines.iter().map(|line| line.trim_start()).collect::<Vec<_>>().join(" ");
-    json!({"outcome": name, "message": message, "exitCode": outcome.exit_code()})
+    json!({"outcome": name, "message": message, "exitCode": exit_code})
 }
 
 /// What happened and what to do next, as lines.

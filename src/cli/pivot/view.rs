@@ -179,7 +179,7 @@ impl View {
             stages: self.goal.stages().iter().map(|it| (it.title(), mark(*it))).collect(),
             members: self.members.iter().map(member).collect(),
             notice: self.notice(now),
-            remark,
+            remark: remark.unwrap_or_default(),
         }
     }
 

@@ -127,8 +127,8 @@ pub(crate) struct Frame {
     /// The name and the state of each member.
     pub(crate) members: Vec<(String, String)>,
     pub(crate) notice: Option<Notice>,
-    /// Explains the current wait. A notice takes its place.
-    pub(crate) remark: Option<String>,
+    /// Explains the current wait, or is empty. A notice takes its place.
+    pub(crate) remark: String,
 }
 
 impl Frame {
@@ -136,13 +136,13 @@ impl Frame {
     pub(crate) fn render(&self, theme: Theme) -> String {
         let stages = self.stages.iter().map(|(title, mark)| self.stage_line(title, *mark, theme));
         let rows = self.members.iter().map(|(name, state)| [format!("  {name}"), state.clone()]);
-        let footer = match (&self.notice, &self.remark) {
-            (Some(Notice { kind, text, advice }), _) => {
+        let footer = match &self.notice {
+            Some(Notice { kind, text, advice }) => {
                 let color = if *kind == NoticeKind::Slow { Color::Yellow } else { Color::Red };
                 format!("{}\n{}", theme.paint(color, &one_line(text)), printable(advice))
             }
-            (None, Some(remark)) => theme.paint(Color::Dim, &one_line(remark)),
-            (None, None) => String::new(),
+            None if self.remark.is_empty() => String::new(),
+            None => theme.paint(Color::Dim, &one_line(&self.remark)),
         };
         let members = table(&Vec::from_iter(rows)).trim_end().to_owned();
         let mut sections = vec![Vec::from_iter(stages).join("\n"), members, footer];

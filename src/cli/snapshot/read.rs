@@ -6,12 +6,14 @@ use std::time::Duration;
 
 use etcd_operator_backup::{Progress, Stage, Transfer};
 use etcd_operator_client::clock;
+use indicatif::{ProgressBar, ProgressDrawTarget};
 use tokio::fs::File;
 
 use super::error::SnapshotError;
-use crate::output::TransferBar;
+use crate::output::{size, style};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Opens a file, and returns it with its size.
 pub(super) async fn open(path: &Path) -> Result<(File, u64), SnapshotError> {
@@ -37,17 +39,27 @@ pub(super) async fn with_bar<T>(verb: &'static str, work: impl AsyncFnOnce(&Prog
     result
 }
 
-async fn redraw(verb: &'static str, progress: Arc<Progress>) {
-    let mut bar = TransferBar::new();
+/// Draws a bar on stderr if that is a terminal, and otherwise prints an occasional line. The bar is
+/// cleared on drop.
+async fn redraw(first_verb: &'static str, progress: Arc<Progress>) {
+    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
+        .with_style(style("{msg} [{wide_bar}] {percent}%").progress_chars("=> "));
     loop {
-        clock::sleep(REDRAW_INTERVAL).await;
+        clock::sleep(if bar.is_hidden() { LOG_INTERVAL } else { REDRAW_INTERVAL }).await;
         let Transfer { stage, done, total } = progress.current();
-        if total > 0 {
-            bar.update(
-                if matches!(stage, Stage::Reading) { verb } else { "verified" },
-                done,
-                total,
-            );
+        if total == 0 {
+            continue;
+        }
+        let verb = if matches!(stage, Stage::Reading) { first_verb } else { "verified" };
+        let text = format!("{} of {} {verb}", size(done), size(total));
+        if bar.is_hidden() {
+            eprintln!("{text} ({}%)", (done.saturating_mul(100) / total).min(100));
+        } else {
+            bar.update(|state| {
+                state.set_len(total);
+                state.set_pos(done.min(total));
+            });
+            bar.set_message(text);
         }
     }
 }

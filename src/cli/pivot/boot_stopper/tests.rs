@@ -28,29 +28,19 @@ fn a_request_is_carried_out_once() {
     let id = || ID.to_owned();
     for (request, answer, signalled_for, action) in [
         (None, None, None, Action::Nothing),
-        (open(), None, None, Action::Drain { id: id() }),
+        (open(), None, None, Action::Drain(id())),
         // The answer belongs to an earlier request.
-        (
-            open(),
-            answer("drain-0-1", CommandStep::Signalled),
-            seconds(60),
-            Action::Drain { id: id() },
-        ),
+        (open(), answer("drain-0-1", CommandStep::Signalled), seconds(60), Action::Drain(id())),
         (open(), answer(ID, CommandStep::Signalled), None, Action::Nothing),
         (open(), answer(ID, CommandStep::Signalled), seconds(9), Action::Nothing),
-        (open(), answer(ID, CommandStep::Signalled), seconds(10), Action::Start { id: id() }),
+        (open(), answer(ID, CommandStep::Signalled), seconds(10), Action::Start(id())),
         // The request was withdrawn after the signal had been sent.
-        (withdrawn(), answer(ID, CommandStep::Signalled), seconds(10), Action::Start { id: id() }),
+        (withdrawn(), answer(ID, CommandStep::Signalled), seconds(10), Action::Start(id())),
         (open(), answer(ID, CommandStep::StartedAgain), seconds(60), Action::Nothing),
         (open(), answer(ID, CommandStep::Failed), None, Action::Nothing),
         // The request expired while this command was not running.
-        (withdrawn(), None, None, Action::ReportReady { id: id() }),
-        (
-            withdrawn(),
-            answer("drain-0-1", CommandStep::Failed),
-            None,
-            Action::ReportReady { id: id() },
-        ),
+        (withdrawn(), None, None, Action::ReportReady(id())),
+        (withdrawn(), answer("drain-0-1", CommandStep::Failed), None, Action::ReportReady(id())),
         (withdrawn(), answer(ID, CommandStep::Ready), None, Action::Nothing),
     ] {
         let observed = Observed { request, answer, signalled_for, ..Observed::default() };
@@ -60,13 +50,11 @@ fn a_request_is_carried_out_once() {
 
 #[test]
 fn a_request_from_before_this_command_is_not_carried_out() {
-    let observed =
-        Observed { request: open(), request_age: Age::Preexisting, ..Observed::default() };
+    let observed = Observed { request: open(), is_preexisting: true, ..Observed::default() };
     assert_eq!(next(&observed), Action::Nothing);
     // The leader withdraws it, learns that this command is running, and makes a new one.
-    let observed =
-        Observed { request: withdrawn(), request_age: Age::Preexisting, ..Observed::default() };
-    assert_eq!(next(&observed), Action::ReportReady { id: ID.into() });
+    let observed = Observed { request: withdrawn(), is_preexisting: true, ..Observed::default() };
+    assert_eq!(next(&observed), Action::ReportReady(ID.into()));
 }
 
 /// Records its calls.
@@ -85,7 +73,7 @@ async fn boot_etcd_is_restarted_once_even_while_the_api_is_unreachable() {
     let recorder = Arc::new(Recorder::default());
     let ago = |seconds| clock::instant().checked_sub(Duration::from_secs(seconds)).unwrap();
     let mut stopper = BootStopper::new(recorder.clone());
-    stopper.last_observed = LastObserved::BootIsMember;
+    stopper.last_observed = Some(Listed::Yes);
     stopper.signalled = Some((ID.into(), ago(9)));
     assert_eq!(stopper.reconcile_without_api().await, None);
     stopper.signalled = Some((ID.into(), ago(11)));
@@ -94,15 +82,14 @@ async fn boot_etcd_is_restarted_once_even_while_the_api_is_unreachable() {
     assert_eq!(*recorder.0.lock().unwrap(), ["start"]);
     // A boot etcd that is known to be removed is not restarted.
     let mut stopper = BootStopper::new(recorder.clone());
-    (stopper.last_observed, stopper.signalled) =
-        (LastObserved::BootIsRemoved, Some((ID.into(), ago(11))));
+    (stopper.last_observed, stopper.signalled) = (Some(Listed::No), Some((ID.into(), ago(11))));
     assert_eq!(stopper.reconcile_without_api().await, None);
     assert_eq!(recorder.0.lock().unwrap().len(), 1);
 }
 
 #[test]
 fn a_removed_boot_etcd_is_killed_whatever_the_last_answer_was() {
-    let kill = |id: &str| Action::Kill { id: id.into() };
+    let kill = |id: &str| Action::Kill(id.into());
     for (request, answer, kill_failed_for, action) in [
         (open(), answer(ID, CommandStep::Signalled), None, kill(ID)),
         (open(), answer(ID, CommandStep::StartedAgain), None, kill(ID)),
