@@ -2,7 +2,7 @@
 //! once, from what it can see, and its other code reads the properties.
 
 use etcd_operator_api::cluster::EtcdClusterSpec;
-use etcd_operator_node::contract::{Layout, Paths};
+use etcd_operator_node::contract::{Layout, Paths, State};
 use etcd_operator_node::order::is_self_hosted;
 use serde_json::Value;
 
@@ -68,4 +68,9 @@ impl Mode {
             Layout::PerMember => Self::STANDALONE,
         }
     }
+}
+
+/// Whether the keeper runs its node's member. In an adopted cluster, kubeadm's pod may run it.
+pub(crate) fn keeper_runs_member(state: &State) -> bool {
+    state.kubeadm.as_ref().is_none_or(|kubeadm| kubeadm.holds)
 }

@@ -192,26 +192,19 @@ impl Install {
         let is_unchanged = installed.is_some() && !self.reset && relay.manifest().exists();
         let config = match installed {
             Some(config) if !self.reset => config,
-            before => {
-                let port = before.or(lost).map_or(self.port, |config| config.port);
-                let (node, installation) =
-                    (args.node_name.clone(), etcd_operator_client::unique_id("install"));
-                Config {
-                    format: FORMAT,
-                    node,
-                    port,
-                    installation,
-                    endpoints: self.boot_endpoint,
-                    ..Config::default()
-                }
-            }
+            before => Config {
+                format: FORMAT,
+                node: args.node_name.clone(),
+                port: before.or(lost).map_or(self.port, |config| config.port),
+                installation: etcd_operator_client::unique_id("install"),
+                endpoints: self.boot_endpoint,
+                ..Config::default()
+            },
         };
         relay.install(&config, Some(&self.image))?;
-        outln!(
-            "{}: {}",
-            if is_unchanged { "The relay is installed already" } else { "Installed the relay" },
-            relay.manifest().display()
-        );
+        let done =
+            if is_unchanged { "The relay is installed already" } else { "Installed the relay" };
+        outln!("{done}: {}", relay.manifest().display());
         outln!("Start the API server on this node with:\n  --etcd-servers={}", url(config.port));
         Ok(())
     }

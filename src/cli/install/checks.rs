@@ -61,11 +61,8 @@ pub(super) fn warnings(
     running: &[String],
 ) -> Vec<String> {
     let mut warnings = Vec::new();
-    let missing: Vec<&str> = running
-        .iter()
-        .map(String::as_str)
-        .filter(|url| !desired.api_servers().contains(url))
-        .collect();
+    let running = running.iter().map(String::as_str);
+    let missing = Vec::from_iter(running.filter(|url| !desired.api_servers().contains(url)));
     let needs_list = !desired.mode.uses_local_api_server;
     if needs_list && !missing.is_empty() {
         warnings.push(format!(
@@ -157,12 +154,8 @@ fn nodes(installed: &Installed) -> Option<String> {
 }
 
 fn nodes_without_ip(installed: &Installed) -> Option<String> {
-    let names: Vec<String> = installed
-        .nodes
-        .iter()
-        .filter(|node| internal_ip(node).is_none())
-        .map(|node| node.name_any())
-        .collect();
+    let nodes = installed.nodes.iter().filter(|node| internal_ip(node).is_none());
+    let names: Vec<String> = nodes.map(|node| node.name_any()).collect();
     (!names.is_empty()).then(|| {
         format!(
             "no InternalIP on control-plane node {}; start the kubelet with --node-ip",

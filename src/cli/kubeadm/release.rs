@@ -17,7 +17,7 @@ use super::{KubeadmError, has_failed};
 use crate::install::args::Connection;
 use crate::install::error::InstallError;
 use crate::install::installed::Installed;
-use crate::install::objects::{self, text};
+use crate::install::objects::{self, set, text};
 use crate::install::uninstall;
 use crate::output::{errln, say};
 use crate::progress::Follower;
@@ -88,12 +88,14 @@ async fn release_cluster(
     let name = objects::name(adopted);
     let attempt = adopted.pointer("/spec/kubeadm/attempt").and_then(Value::as_u64).unwrap_or(0);
     let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
-    let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
-    kubeadm.extend(args.allow_pause.then(|| ("allowPause".to_owned(), json!(true))));
-    let is_retry = args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default());
-    kubeadm.extend(is_retry.then(|| ("attempt".to_owned(), json!(attempt + 1))));
-    let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
-    let cluster = api.patch(name, &PatchParams::default(), &patch).await;
+    let mut patch = json!({"spec": {"kubeadm": {"release": true}}});
+    if args.allow_pause {
+        set(&mut patch, "/spec/kubeadm/allowPause", true);
+    }
+    if args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default()) {
+        set(&mut patch, "/spec/kubeadm/attempt", attempt + 1);
+    }
+    let cluster = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
     follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
     let deleted = api.delete(name, &DeleteParams::default()).await;

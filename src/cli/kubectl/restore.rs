@@ -200,15 +200,10 @@ fn restore_spec(
     let what = match (path, newest) {
         (Some(path), _) => path.to_owned(),
         (None, Some(taken)) => {
-            format!(
-                "the latest backup of {name} (revision {}, {} old)",
-                taken.revision,
-                age(&taken.time, now)
-            )
+            let (revision, age) = (taken.revision, age(&taken.time, now));
+            format!("the latest backup of {name} (revision {revision}, {age} old)")
         }
-        (None, None) => {
-            return Err(KubectlError::NoBackupYet(name));
-        }
+        (None, None) => return Err(KubectlError::NoBackupYet(name)),
     };
     let mut spec = EtcdRestoreSpec {
         etcd_cluster: ClusterRef { name: cluster.to_owned() },
@@ -219,20 +214,13 @@ fn restore_spec(
         gcs: None,
     };
     let location = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
-    match (
-        backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location)),
-        path,
-        node,
-    ) {
-        (Some(_), _, Some(_)) => {
-            return Err(KubectlError::StoredInBucket(name));
-        }
+    let bucket = backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location));
+    match (bucket, path, node) {
+        (Some(_), _, Some(_)) => return Err(KubectlError::StoredInBucket(name)),
         (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
         (Some(Bucket::Abs(abs)), ..) => spec.abs = Some(abs),
         (Some(Bucket::Gcs(gcs)), ..) => spec.gcs = Some(gcs),
-        (None, Some(_), None) => {
-            return Err(KubectlError::StoredOnNodes(name));
-        }
+        (None, Some(_), None) => return Err(KubectlError::StoredOnNodes(name)),
         (None, Some(path), Some(node)) => {
             spec.node = Some(NodeBackup {
                 node_name: node.to_owned(),

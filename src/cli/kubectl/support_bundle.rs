@@ -112,12 +112,7 @@ async fn events(session: &Session, pods: &[Pod]) -> Result<Vec<Event>, KubectlEr
 /// Adds each container's log, and the previous one if the container was restarted.
 async fn logs(session: &Session, pod: &Pod, archive: &mut Archive) -> Result<(), KubectlError> {
     let name = pod.name_any();
-    let containers = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.container_statuses.clone())
-        .unwrap_or_default();
-    for container in containers {
+    for container in pod.status.iter().flat_map(|it| it.container_statuses.iter().flatten()) {
         let which = if container.restart_count > 0 { &[false, true][..] } else { &[false][..] };
         for previous in which.iter().copied() {
             let params = LogParams {
@@ -140,11 +135,8 @@ async fn logs(session: &Session, pod: &Pod, archive: &mut Archive) -> Result<(),
 }
 
 async fn versions(session: &Session) -> Result<String, KubectlError> {
-    let api = session
-        .client()
-        .apiserver_version()
-        .await
-        .map_err(|error| session.explain("version", error))?;
+    let api = session.client().apiserver_version().await;
+    let api = api.map_err(|error| session.explain("version", error))?;
     Ok(format!("kubectl etcd {}\nKubernetes {}\n", env!("CARGO_PKG_VERSION"), api.git_version))
 }
 

@@ -7,11 +7,11 @@ use etcd_operator_api::cluster::{
     CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy,
     default_version,
 };
-use etcd_operator_api::member::{EtcdMember, Role, boot_name};
+use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
-use kube::{Api, Client, ResourceExt};
+use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
 use super::args::PivotArgs;
@@ -31,30 +31,25 @@ pub(super) async fn create_or_update(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
 ) -> Result<i64, PivotError> {
-    let found = api.get_opt(&args.name).await.map_err(api_error)?;
-    let Some(found) = found else {
-        if args.abort {
-            return Err(PivotError::Refused(format!(
-                "there is no EtcdCluster {} to abort",
-                args.name
-            )));
-        }
-        let Some(endpoint) = &args.boot_endpoint else {
-            return Err(PivotError::Usage(format!(
-                "--boot-endpoint is required because EtcdCluster {} does not exist yet",
-                args.name
-            )));
-        };
-        match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
-            // The same command is running on another node.
-            Err(kube::Error::Api(status)) if status.code == 409 => {}
-            created => {
-                return Ok(created.map_err(api_error)?.metadata.generation.unwrap_or(0));
-            }
-        }
-        return update(api, args, &api.get(&args.name).await.map_err(api_error)?).await;
+    let name = &args.name;
+    if let Some(found) = api.get_opt(name).await.map_err(api_error)? {
+        return update(api, args, &found).await;
+    }
+    if args.abort {
+        return Err(PivotError::Refused(format!("there is no EtcdCluster {name} to abort")));
+    }
+    let Some(endpoint) = &args.boot_endpoint else {
+        let why =
+            format!("--boot-endpoint is required because EtcdCluster {name} does not exist yet");
+        return Err(PivotError::Usage(why));
     };
-    update(api, args, &found).await
+    match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
+        // The same command is running on another node.
+        Err(kube::Error::Api(status)) if status.code == 409 => {
+            update(api, args, &api.get(name).await.map_err(api_error)?).await
+        }
+        created => Ok(created.map_err(api_error)?.metadata.generation.unwrap_or(0)),
+    }
 }
 
 async fn update(
@@ -131,32 +126,6 @@ fn check_existing<'a>(
 
 fn stop_boot(args: &PivotArgs) -> Option<StopBoot> {
     args.boot_command.as_ref().map(|_| StopBoot::Command)
-}
-
-/// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` if that is
-/// not known yet.
-pub(super) async fn is_removed_while_running(
-    client: Client,
-    args: &PivotArgs,
-    generation: i64,
-    cluster: &EtcdCluster,
-) -> Option<bool> {
-    let hosted = cluster.spec.self_hosted.as_ref()?;
-    let status =
-        cluster.status.as_ref().filter(|status| status.observed_generation >= generation)?;
-    if args.abort
-        || hosted.stop_boot.is_some()
-        || hosted.skip_boot_member_removal
-        || is_boot_removed(cluster)
-    {
-        return Some(false);
-    }
-    // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its
-    // member ID.
-    status.pivot.as_ref()?.boot_member_id.as_ref()?;
-    let members: Api<EtcdMember> = Api::namespaced(client, &args.namespace);
-    let found = members.get_opt(&boot_name(&args.name)).await.ok()?;
-    Some(found.is_none())
 }
 
 /// A flag that differs from the existing EtcdCluster must not be ignored silently.
@@ -268,7 +237,7 @@ pub(super) async fn hold(api: &Api<EtcdCluster>, name: &str, waiting_for: String
         let is_observed =
             cluster.status.as_ref().map(|status| status.observed_generation) >= generation;
         if !is_one_of_two_voters(&cluster) && (is_observed || follower.has_timed_out()) {
-            return Outcome::TimedOutBootMember { waiting_for, is_removal_held: true };
+            return Outcome::TimedOutBootMember { waiting_for };
         }
         if is_one_of_two_voters(&cluster) && follower.has_timed_out() {
             let why = "the controller does not pause at two voters".to_owned();
@@ -295,15 +264,17 @@ fn api_error(error: kube::Error) -> PivotError {
         )),
         // These statuses say nothing about the request itself.
         kube::Error::Api(status) if [401, 429].contains(&status.code) || status.code >= 500 => {
-            PivotError::Api(status.message.clone())
+            PivotError::Api(status.message)
         }
-        kube::Error::Api(status) => PivotError::Refused(status.message.clone()),
+        kube::Error::Api(status) => PivotError::Refused(status.message),
         other => PivotError::Api(other.to_string()),
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use kube::Client;
+
     use super::*;
 
     #[tokio::test]

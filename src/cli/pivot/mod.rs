@@ -36,7 +36,7 @@ pub use boot_stopper::BootStopper;
 use error::PivotError;
 use outcome::Outcome;
 use reporter::Reporter;
-use watch::{BootShutdown, Watch};
+use watch::Watch;
 
 /// How often the EtcdMembers are listed.
 const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
@@ -50,19 +50,23 @@ pub fn main(args: PivotArgs) -> ExitCode {
 async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     args.validate()?;
     let screen = Arc::new(Screen::new());
-    let boot = match &args.boot_command {
-        Some(path) => {
-            let program = Program::at(path, Arc::clone(&screen))?;
-            BootShutdown::Command(BootStopper::new(Arc::new(program)))
-        }
-        None => BootShutdown::Undetermined,
-    };
+    let program = args.boot_command.as_deref().map(|path| Program::at(path, Arc::clone(&screen)));
+    let stopper = program.transpose()?.map(|program| BootStopper::new(Arc::new(program)));
     let servers = ApiServers::connect(&args.api.clone().into()).await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
     let generation = cluster::create_or_update(&api, &args).await?;
     let (reporter, stops_boot) = (&Reporter::start(&args, &screen, generation), &Cell::new(false));
-    let watch = Watch { api: &api, args: &args, generation, boot, reporter, stops_boot };
+    let watch = Watch {
+        api: &api,
+        members: &members,
+        args: &args,
+        generation,
+        stopper,
+        has_checked_boot: false,
+        reporter,
+        stops_boot,
+    };
     let outcome = tokio::select! {
         outcome = watch.run() => outcome,
         () = interrupted(stops_boot, reporter) => Outcome::Interrupted,
@@ -75,7 +79,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         cluster::delete_after_check(&api, &members, &args.name).await?;
     }
     let outcome = match outcome {
-        Outcome::TimedOutBootMember { waiting_for, .. } if !args.check && !args.abort => {
+        Outcome::TimedOutBootMember { waiting_for } if !args.check && !args.abort => {
             cluster::hold(&api, &args.name, waiting_for).await
         }
         outcome => outcome,

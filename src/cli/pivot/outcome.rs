@@ -19,13 +19,8 @@ pub(super) enum Outcome {
     Done { what: &'static str },
     /// The pivot is blocked.
     Blocked { reason: String, next_step: String },
-    /// Boot etcd is still a member.
-    TimedOutBootMember {
-        /// The last status.
-        waiting_for: String,
-        /// Whether `holdBootRemoval` was set.
-        is_removal_held: bool,
-    },
+    /// Boot etcd is still a member. `waiting_for` is the last status.
+    TimedOutBootMember { waiting_for: String },
     /// Boot etcd was stopped, and the remaining steps have not finished.
     TimedOutBootStopped { waiting_for: String },
     /// The removal could not be paused: boot etcd may be removed at any time, or be gone already.
@@ -132,20 +127,19 @@ impl OutcomeTracker {
         if self.boot_stopped {
             Outcome::TimedOutBootStopped { waiting_for }
         } else {
-            Outcome::TimedOutBootMember { waiting_for, is_removal_held: false }
+            Outcome::TimedOutBootMember { waiting_for }
         }
     }
 }
 
 /// How long the pivot must be blocked before the command exits.
 fn grace_period(reason: HoldReason) -> Duration {
+    use HoldReason::{BootUnreachable, EtcdUnreachable, NotEnoughNodes, ToleranceTooLow};
     Duration::from_secs(match reason {
-        HoldReason::EtcdUnreachable | HoldReason::BootUnreachable | HoldReason::ToleranceTooLow => {
-            60
-        }
+        EtcdUnreachable | BootUnreachable | ToleranceTooLow => 60,
         // A starting kubelet may report NotReady first, and reports every 10 s (its
         // `nodeStatusUpdateFrequency`).
-        HoldReason::NotEnoughNodes => 30,
+        NotEnoughNodes => 30,
         _ => 5,
     })
 }

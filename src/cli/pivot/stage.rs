@@ -17,9 +17,7 @@ pub(super) enum Goal {
 
 impl Goal {
     pub(super) fn stages(self) -> &'static [Stage] {
-        use Stage::{
-            Abort, Clients, Join, Leader, Preflight, Prepare, RemoveBoot, Snapshot, Verify,
-        };
+        use Stage::*;
         match self {
             Self::Pivot => {
                 &[Preflight, Snapshot, Prepare, Join, Clients, Verify, Leader, RemoveBoot]

@@ -49,6 +49,7 @@ pub(super) fn json(args: &PivotArgs, outcome: &Outcome) -> Value {
 /// What happened and what to do next, as lines.
 fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
     let object = format!("-n {} etcd {}", args.namespace, args.name);
+    let get = format!("kubectl get {object}");
     let patch = r#"{"spec":{"selfHosted":{"holdBootRemoval":true}}}"#;
     let hold = format!("  kubectl patch {object} --type=merge -p '{patch}'");
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
@@ -60,7 +61,7 @@ fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
         Outcome::Blocked { reason, next_step } if args.check => {
             vec![format!("{reason}: {next_step}")]
         }
-        Outcome::TimedOutBootMember { waiting_for, .. } if args.check => {
+        Outcome::TimedOutBootMember { waiting_for } if args.check => {
             timed_out("the checks did not finish; nothing was changed.", waiting_for)
         }
         Outcome::Interrupted if args.check => vec!["nothing was changed.".into()],
@@ -70,15 +71,14 @@ fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
                 .into(),
             hold,
         ],
-        Outcome::TimedOutBootMember { waiting_for, is_removal_held: true } => timed_out(
-            "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the \
-             command again to continue.",
+        // Only a pivot sets `holdBootRemoval` after a timeout.
+        Outcome::TimedOutBootMember { waiting_for } if args.abort => timed_out(
+            &format!("boot etcd is still a member, and the operator continues ({get})."),
             waiting_for,
         ),
-        Outcome::TimedOutBootMember { waiting_for, is_removal_held: false } => timed_out(
-            &format!(
-                "boot etcd is still a member, and the operator continues (kubectl get {object})."
-            ),
+        Outcome::TimedOutBootMember { waiting_for } => timed_out(
+            "boot etcd is still a member and will not be removed (holdBootRemoval is set). Run the \
+             command again to continue.",
             waiting_for,
         ),
         Outcome::TimedOutBootStopped { waiting_for } => timed_out(
@@ -96,7 +96,7 @@ fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
         ),
         Outcome::Refused { why } => vec![why.clone()],
         Outcome::Interrupted => vec![
-            format!("the operator continues without this command (kubectl get {object})."),
+            format!("the operator continues without this command ({get})."),
             "To keep it from removing boot etcd:".into(),
             hold,
         ],

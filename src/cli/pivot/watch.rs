@@ -5,12 +5,12 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::member::{EtcdMember, boot_name};
 use etcd_operator_client::clock;
 use kube::Api;
 
 use super::args::PivotArgs;
 use super::boot_stopper::{self, BootStopper};
-use super::cluster::is_removed_while_running;
 use super::outcome::{Outcome, OutcomeTracker, is_boot_removed};
 use super::reporter::Reporter;
 use crate::progress::Follower;
@@ -20,23 +20,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A slower response is not acted on, because a request to stop boot etcd is withdrawn after 10 s.
 const MAX_RESPONSE_TIME: Duration = Duration::from_secs(3);
 
-/// Who stops boot etcd.
-pub(super) enum BootShutdown {
-    /// This command, through `--boot-command`.
-    Command(BootStopper),
-    /// The agent on its node, if there is one. That is not known yet.
-    Undetermined,
-    /// Not this command. The user was warned if there is no agent either.
-    External,
-}
-
 /// Follows one pivot.
 pub(super) struct Watch<'a> {
     pub(super) api: &'a Api<EtcdCluster>,
+    pub(super) members: &'a Api<EtcdMember>,
     pub(super) args: &'a PivotArgs,
     /// The first generation of the EtcdCluster whose status belongs to this run.
     pub(super) generation: i64,
-    pub(super) boot: BootShutdown,
+    /// Runs `--boot-command`, if that was given.
+    pub(super) stopper: Option<BootStopper>,
+    /// Whether it is known yet that something will stop boot etcd, or the user was warned.
+    pub(super) has_checked_boot: bool,
     pub(super) reporter: &'a Reporter<'a>,
     /// True while this command is stopping boot etcd, which nothing else would finish.
     pub(super) stops_boot: &'a Cell<bool>,
@@ -69,7 +63,12 @@ impl Watch<'_> {
                 }
                 Err(error) => {
                     follower.back_off();
-                    self.on_error(error).await;
+                    self.reporter.show_error(error.to_string());
+                    if let Some(stopper) = &mut self.stopper
+                        && let Some(note) = stopper.reconcile_without_api().await
+                    {
+                        self.reporter.note(&note);
+                    }
                 }
             }
             if follower.has_timed_out() && !self.is_draining() {
@@ -77,7 +76,7 @@ impl Watch<'_> {
             }
             // There is no backoff with a boot command. It must see each request in time, and must
             // restart boot etcd while the API is down.
-            if matches!(self.boot, BootShutdown::Command(_)) {
+            if self.stopper.is_some() {
                 clock::sleep(POLL_INTERVAL).await;
             } else {
                 follower.pause().await;
@@ -94,7 +93,7 @@ impl Watch<'_> {
         if let Some(note) = self.reconcile_boot(cluster).await {
             self.reporter.note(&note);
         }
-        let has_command = matches!(self.boot, BootShutdown::Command(_));
+        let has_command = self.stopper.is_some();
         let is_busy = self.is_draining() || (has_command && boot_stopper::is_being_killed(cluster));
         self.stops_boot.set(is_busy);
         match tracker.observe(cluster)? {
@@ -107,39 +106,42 @@ impl Watch<'_> {
         }
     }
 
-    async fn on_error(&mut self, error: &kube::Error) {
-        self.reporter.show_error(error.to_string());
-        if let BootShutdown::Command(stopper) = &mut self.boot
-            && let Some(note) = stopper.reconcile_without_api().await
-        {
-            self.reporter.note(&note);
-        }
-    }
-
     fn is_draining(&self) -> bool {
-        matches!(&self.boot, BootShutdown::Command(stopper) if stopper.is_draining())
+        self.stopper.as_ref().is_some_and(BootStopper::is_draining)
     }
 
     /// Runs the boot command when the controller asks for it, or warns once that nothing will stop
     /// boot etcd.
     async fn reconcile_boot(&mut self, cluster: &EtcdCluster) -> Option<String> {
-        match &mut self.boot {
-            BootShutdown::Command(stopper) => {
-                stopper.reconcile(self.api, &self.args.name, cluster).await
-            }
-            BootShutdown::Undetermined => {
-                let client = self.api.clone().into_client();
-                let is_running =
-                    is_removed_while_running(client, self.args, self.generation, cluster).await?;
-                self.boot = BootShutdown::External;
-                is_running.then(|| {
-                    "Warning: boot etcd does not run on a node of this cluster, so it will be \
-                     removed while it is running. A write in flight may fail, and you must keep it \
-                     from restarting. Use --boot-command to avoid both."
-                        .into()
-                })
-            }
-            BootShutdown::External => None,
+        if let Some(stopper) = &mut self.stopper {
+            return stopper.reconcile(self.api, &self.args.name, cluster).await;
         }
+        if self.has_checked_boot {
+            return None;
+        }
+        let is_running = self.is_removed_while_running(cluster).await?;
+        self.has_checked_boot = true;
+        is_running.then(|| {
+            "Warning: boot etcd does not run on a node of this cluster, so it will be removed \
+             while it is running. A write in flight may fail, and you must keep it from \
+             restarting. Use --boot-command to avoid both."
+                .into()
+        })
+    }
+
+    /// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` if that
+    /// is not known yet.
+    async fn is_removed_while_running(&self, cluster: &EtcdCluster) -> Option<bool> {
+        let hosted = cluster.spec.self_hosted.as_ref()?;
+        let status =
+            cluster.status.as_ref().filter(|it| it.observed_generation >= self.generation)?;
+        let stays = self.args.abort || hosted.skip_boot_member_removal;
+        if stays || hosted.stop_boot.is_some() || is_boot_removed(cluster) {
+            return Some(false);
+        }
+        // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its
+        // member ID.
+        status.pivot.as_ref()?.boot_member_id.as_ref()?;
+        Some(self.members.get_opt(&boot_name(&self.args.name)).await.ok()?.is_none())
     }
 }

@@ -40,21 +40,24 @@ pub(super) fn check_all(pki: &Path, now: Timestamp) -> Vec<Certificate> {
 /// Checks the validity period of one certificate.
 pub(super) fn check(name: &str, pem: &str, now: Timestamp) -> Certificate {
     let now = i64::try_from(now.since(Timestamp::EPOCH).as_secs()).unwrap_or(i64::MAX);
-    let (expires, problem) = match pki::validity(pem) {
-        None => (String::new(), "cannot be read".to_owned()),
-        Some(valid) if now >= valid.end => {
-            (format_time(valid.end), format!("expired at {}", format_time(valid.end)))
-        }
+    let problem = match pki::validity(pem) {
+        None => "cannot be read".to_owned(),
+        Some(valid) if now >= valid.end => format!("expired at {}", format_time(valid.end)),
         Some(valid) if now < valid.start => {
-            (format_time(valid.end), format!("is not valid until {}", format_time(valid.start)))
+            format!("is not valid until {}", format_time(valid.start))
         }
-        Some(valid) => (format_time(valid.end), String::new()),
+        Some(_) => String::new(),
     };
-    Certificate { name: name.to_owned(), expires, problem }
+    Certificate { name: name.to_owned(), expires: expiry(pem), problem }
+}
+
+/// When a certificate expires, or an empty text if it cannot be read.
+pub(super) fn expiry(pem: &str) -> String {
+    pki::validity(pem).map(|valid| format_time(valid.end)).unwrap_or_default()
 }
 
 /// Seconds since 1970 as RFC 3339.
-pub(super) fn format_time(seconds: i64) -> String {
+fn format_time(seconds: i64) -> String {
     Timestamp::from_millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
         .to_string()
         .replace(".000", "")
@@ -62,13 +65,9 @@ pub(super) fn format_time(seconds: i64) -> String {
 
 /// Describes the invalid certificates and the remedy, if there are any.
 pub(super) fn problem_summary(all: &[Certificate]) -> Option<String> {
-    let invalid: Vec<&Certificate> =
-        all.iter().filter(|certificate| !certificate.problem.is_empty()).collect();
-    let problems: Vec<String> = invalid
-        .iter()
-        .map(|certificate| format!("{}.crt {}", certificate.name, certificate.problem))
-        .collect();
-    (!invalid.is_empty()).then(|| {
+    let invalid = all.iter().filter(|certificate| !certificate.problem.is_empty());
+    let problems = Vec::from_iter(invalid.map(|it| format!("{}.crt {}", it.name, it.problem)));
+    (!problems.is_empty()).then(|| {
         format!(
             "{} according to this node's clock. Other members reject this one, which looks like a \
              lost quorum. If the clock is correct, run `recover renew-certs` on each node",

@@ -195,13 +195,13 @@ fn survivor_verdict(
 ) -> Verdict {
     let compared =
         |voters: &Vec<String>| voters.iter().filter(|id| counted.contains(id.as_str())).count();
-    let is_covered =
+    let meets_every_majority =
         |voters: &Vec<String>| compared(voters) > voters.len() - quorum_of(voters.len());
-    let complete = !data.voters.is_empty() && data.voters.iter().all(is_covered);
+    let complete = !data.voters.is_empty() && data.voters.iter().all(meets_every_majority);
     let last = format!("its log reaches term {} and index {}", data.last_term, data.last_index);
-    let least_covered =
-        data.voters.iter().min_by_key(|voters| (is_covered(voters), compared(voters)));
-    let because = match least_covered {
+    let weakest =
+        data.voters.iter().min_by_key(|voters| (meets_every_majority(voters), compared(voters)));
+    let because = match weakest {
         Some(voters) if complete => format!(
             "{last}; the logs of {} of {} voters were compared, so it has every acknowledged write",
             compared(voters),

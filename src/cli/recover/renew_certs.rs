@@ -14,7 +14,7 @@ use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::strict_address;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::certificates::{CA, LEAVES, check, format_time};
+use super::certificates::{CA, LEAVES, check, expiry};
 use super::collect::DB_FILE;
 use super::error::RecoverError;
 use super::secret;
@@ -219,10 +219,6 @@ fn read_leaf(pki: &Path, name: &'static str, usage: Usage) -> Result<Leaf, Recov
     // An unreadable certificate is not an error, because it is about to be replaced.
     let current = read_text(&file).unwrap_or_default();
     Ok(Leaf { name, usage, file, current, request })
-}
-
-fn expiry(pem: &str) -> String {
-    pki::validity(pem).map(|valid| format_time(valid.end)).unwrap_or_default()
 }
 
 /// Why a certificate needs renewal, or `None` if it does not.

@@ -12,6 +12,7 @@ use super::follow::follow;
 use super::preconditions::check_recovered_once;
 use super::report::Report;
 use super::target::keeper_state;
+use crate::mode::keeper_runs_member;
 use crate::output::outln;
 
 /// The flags of the commands that rebuild the cluster.
@@ -127,18 +128,18 @@ impl<'a> Request<'a> {
 
     /// Checks that the keeper has no other request, and can archive the old data.
     fn check_keeper(&self) -> Result<(), RecoverError> {
-        if keeper_state(self.paths).and_then(|state| state.kubeadm).is_some_and(|it| !it.holds) {
+        let Some(state) = keeper_state(self.paths) else { return Ok(()) };
+        if !keeper_runs_member(&state) {
             return Err(RecoverError::NotAdopted);
         }
         if let Ok(Some(open)) = read::<Recovery>(&self.paths.recovery_request())
-            && let Some(state) = keeper_state(self.paths)
             && !state.consumed.contains(&open.id)
         {
             return Err(RecoverError::InProgress(open.id));
         }
         // The keeper would notice a full archive only after it has built the new data.
         if self.recovery.from != Source::Retire
-            && let Some(order) = keeper_state(self.paths).and_then(|state| state.last_order)
+            && let Some(order) = state.last_order
         {
             disk::fits_archive(self.paths, &order.member_name, ARCHIVE_LIMIT)?;
         }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use etcd_operator_backup::{DiskReserve, Expected, counted, manifest_beside, write_plain};
+use etcd_operator_backup::{DiskReserve, Expected, counted, write_plain};
 
 use super::error::SnapshotError;
 use super::read::{open, parent, with_bar};
@@ -25,9 +25,9 @@ impl Get {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
         let reserve =
             DiskReserve { dir: parent(&self.out).to_owned(), percent: 0, bytes: RESERVE_BYTES };
-        let (file, size) = open(&self.backup).await?;
+        let (file, size, manifest) = open(&self.backup).await?;
         let name = self.backup.display().to_string();
-        let expected = manifest_beside(&self.backup)?.map(Expected::from);
+        let expected = manifest.map(Expected::from);
         let verified = with_bar("read", async |progress| {
             write_plain(counted(file, size, progress), &name, expected, &self.out, &reserve).await
         })

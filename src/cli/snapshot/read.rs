@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_backup::{Progress, Stage, Transfer};
+use etcd_operator_backup::{Manifest, Progress, Stage, Transfer, manifest_beside};
 use etcd_operator_client::clock;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use tokio::fs::File;
@@ -15,11 +15,11 @@ use crate::output::{size, style};
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Opens a file, and returns it with its size.
-pub(super) async fn open(path: &Path) -> Result<(File, u64), SnapshotError> {
+/// Opens a backup, and returns it with its size and with the manifest beside it, if there is one.
+pub(super) async fn open(path: &Path) -> Result<(File, u64, Option<Manifest>), SnapshotError> {
     let file = File::open(path).await.map_err(SnapshotError::file(path))?;
     let size = file.metadata().await.map_err(SnapshotError::file(path))?.len();
-    Ok((file, size))
+    Ok((file, size, manifest_beside(path)?))
 }
 
 /// The directory that holds a file.

@@ -4,9 +4,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::{
-    DiskReserve, Expected, SpaceCheck as _, Verified, counted, manifest_beside, unpack,
-};
+use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, Verified, counted, unpack};
 use etcd_operator_client::process::shutdown_signal;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -78,9 +76,9 @@ impl Restore {
     ) -> Result<Verified, SnapshotError> {
         let mut out =
             tokio::fs::File::create_new(snapshot).await.map_err(SnapshotError::file(snapshot))?;
-        let (file, length) = open(&self.backup).await?;
+        let (file, length, manifest) = open(&self.backup).await?;
         let name = self.backup.display().to_string();
-        let expected = manifest_beside(&self.backup)?.map(Expected::from);
+        let expected = manifest.map(Expected::from);
         let verified = with_bar("read", async |progress| {
             unpack(counted(file, length, progress), &name, expected, &mut out, reserve).await
         });

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::{LARGEST_SNAPSHOT, Store, counted, manifest_beside, verify_up_to};
+use etcd_operator_backup::{LARGEST_SNAPSHOT, Store, counted, verify_up_to};
 
 use super::error::SnapshotError;
 use super::read::{open, with_bar};
@@ -56,8 +56,7 @@ impl Verify {
 
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.
 async fn verify_file(path: &Path) -> Result<Row, SnapshotError> {
-    let (file, size) = open(path).await?;
-    let manifest = manifest_beside(path)?;
+    let (file, size, manifest) = open(path).await?;
     let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
     let verified = with_bar("read", async |progress| {
         verify_up_to(limit, counted(file, size, progress), &mut tokio::io::sink()).await

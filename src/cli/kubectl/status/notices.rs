@@ -49,13 +49,8 @@ pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> V
         reason: condition.reason.clone(),
         message: condition.message.clone(),
     };
-    status
-        .conditions
-        .iter()
-        .filter(is_unhealthy)
-        .filter(|condition| condition.message != verdict_message)
-        .map(notice)
-        .collect()
+    let others = status.conditions.iter().filter(|it| it.message != verdict_message);
+    others.filter(is_unhealthy).map(notice).collect()
 }
 
 /// The problems that a member's agent and keeper report.

@@ -154,18 +154,13 @@ impl Observed {
         let condition = |kind: ConditionType| {
             status.conditions.iter().find(|condition| condition.type_ == <&str>::from(kind))
         };
-        let reason_and_message =
-            |condition: &Condition| (condition.reason.clone(), condition.message.clone());
-        if let Some(degraded) =
-            condition(ConditionType::Degraded).filter(|condition| condition.status != "False")
-        {
-            return unhealthy(reason_and_message(degraded));
-        }
+        let degraded = condition(ConditionType::Degraded).filter(|it| it.status != "False");
         // While the cluster is being created, etcd need not be available yet.
-        if let Some(available) = condition(ConditionType::Available)
-            .filter(|c| c.status != "True" && status.phase() == Some(ClusterPhase::Running))
-        {
-            return unhealthy(reason_and_message(available));
+        let is_running = status.phase() == Some(ClusterPhase::Running);
+        let unavailable =
+            condition(ConditionType::Available).filter(|it| is_running && it.status != "True");
+        if let Some(fault) = degraded.or(unavailable) {
+            return unhealthy((fault.reason.clone(), fault.message.clone()));
         }
         if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
             let message =
