@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use etcd_operator_agent as agent;
 use etcd_operator_client::process;
 use etcd_operator_controller as controller;
-use etcd_operator_keeper::{DrillArgs, ImageCheckArgs};
+use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
 
 use crate::completion::{self, CompletionFlags};
 use crate::crds::CrdsFlags;
@@ -87,7 +88,7 @@ pub enum Command {
     Drill(DrillFlags),
     /// Move the cluster's datastore from boot etcd to members on the control-plane nodes.
     ///
-    /// Creates the EtcdCluster, or adopts an existing one, and follows the operator's progress. It
+    /// Creates the EtcdCluster, or updates an existing one, and follows the operator's progress. It
     /// is safe to run again.
     #[command(after_long_help = "Exit codes:
   0    Complete
@@ -123,34 +124,17 @@ impl Command {
     #[must_use]
     pub fn run(self) -> ExitCode {
         match self {
-            Self::Keeper(flags) => {
-                process::start_logging();
-                flags.run()
-            }
-            Self::StandIn { .. } => {
-                process::start_logging();
-                etcd_operator_keeper::stand_in()
-            }
+            Self::Keeper(flags) => with_log(|| flags.run()),
+            Self::StandIn { .. } => with_log(keeper::stand_in),
             Self::Prove(ImageCheckFlags { dir, etcd, image }) => {
-                process::start_logging();
-                etcd_operator_keeper::check_image(ImageCheckArgs { dir, etcd, image })
+                with_log(|| keeper::check_image(ImageCheckArgs { dir, etcd, image }))
             }
             Self::Drill(DrillFlags { dir, etcd, id, ip }) => {
-                process::start_logging();
-                etcd_operator_keeper::drill(DrillArgs { dir, etcd, id, ip })
+                with_log(|| keeper::drill(DrillArgs { dir, etcd, id, ip }))
             }
-            Self::Rehearse(flags) => {
-                process::start_logging();
-                block_on(etcd_operator_agent::rehearse(flags.into()))
-            }
-            Self::Controller(flags) => {
-                process::start_logging();
-                block_on(controller::run(flags.into()))
-            }
-            Self::Agent(flags) => {
-                process::start_logging();
-                block_on(etcd_operator_agent::run(flags.into()))
-            }
+            Self::Rehearse(flags) => with_log(|| block_on(agent::rehearse(flags.into()))),
+            Self::Controller(flags) => with_log(|| block_on(controller::run(flags.into()))),
+            Self::Agent(flags) => with_log(|| block_on(agent::run(flags.into()))),
             Self::Guard => block_on::<std::convert::Infallible>(async {
                 process::shutdown_signal().await;
                 Ok(())
@@ -168,4 +152,10 @@ impl Command {
             Self::Completion(flags) => flags.print(Cli::command(), "etcd-operator"),
         }
     }
+}
+
+/// Runs a component, which writes a log instead of printing.
+fn with_log(component: impl FnOnce() -> ExitCode) -> ExitCode {
+    process::start_logging();
+    component()
 }

@@ -7,7 +7,7 @@ use etcd_operator_node::order::is_self_hosted;
 use serde_json::Value;
 
 /// The properties of one kind of cluster.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mode {
     /// It is the etcd of the Kubernetes cluster in which the operator runs.
     pub(crate) is_datastore: bool,

@@ -189,7 +189,7 @@ fn names(desired: &Desired, installed: &Installed) -> Option<String> {
 }
 
 fn standalone(desired: &Desired, installed: &Installed) -> Option<String> {
-    let names = installed.other_clusters();
+    let names = installed.standalone_clusters();
     (desired.ends_standalone(installed) && !names.is_empty()).then(|| {
         format!("--standalone=false would orphan EtcdCluster {}; omit that flag", names.join(", "))
     })

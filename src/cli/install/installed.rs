@@ -103,7 +103,7 @@ impl Installed {
     }
 
     /// The names of the standalone EtcdClusters that the operator manages.
-    pub(crate) fn other_clusters(&self) -> Vec<&str> {
+    pub(crate) fn standalone_clusters(&self) -> Vec<&str> {
         self.own_clusters().filter(|it| !Mode::of_object(it).is_datastore).map(name).collect()
     }
 

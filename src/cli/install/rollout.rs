@@ -98,9 +98,8 @@ struct State {
 
 impl State {
     async fn read(client: &Client, namespace: &str) -> Result<Self, kube::Error> {
-        let nodes = Api::<Node>::all(client.clone())
-            .list(&ListParams::default().labels(CONTROL_PLANE_LABEL))
-            .await?;
+        let control_plane = ListParams::default().labels(CONTROL_PLANE_LABEL);
+        let nodes = Api::<Node>::all(client.clone()).list(&control_plane).await?;
         let unreachable: Vec<String> =
             nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
@@ -110,11 +109,8 @@ impl State {
         let ours = ListParams::default().labels(&ours);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
-            let has_exited = matches!(
-                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
-                Some("Failed" | "Succeeded")
-            );
-            !has_exited
+            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+            !matches!(phase, Some("Failed" | "Succeeded"))
                 && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
         });
         let lease = Api::<Lease>::namespaced(client.clone(), namespace).get_opt(LEASE).await?;
@@ -146,14 +142,9 @@ impl State {
         if status.observed_generation < self.controller.metadata.generation {
             pending.push(unobserved(&format!("Deployment {CONTROLLER}")));
         } else if done < wanted {
-            let failure = status
-                .conditions
-                .iter()
-                .flatten()
-                .find(|condition| condition.type_ == "ReplicaFailure");
-            let cause = failure
-                .and_then(|condition| condition.message.as_ref())
-                .map(|message| format!(": {message}"));
+            let mut conditions = status.conditions.iter().flatten();
+            let failure = conditions.find(|condition| condition.type_ == "ReplicaFailure");
+            let cause = failure.and_then(|it| Some(format!(": {}", it.message.as_ref()?)));
             pending.push(format!(
                 "{done} of {wanted} controllers are up to date and available{}",
                 cause.unwrap_or_default()
@@ -232,19 +223,11 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     });
     if let Some(exit) = exit {
         let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
-        let log = Api::<Pod>::namespaced(client.clone(), namespace)
-            .logs(&pod.name_any(), &params)
-            .await
-            .ok();
-        let detail = log
-            .filter(|line| !line.trim().is_empty())
-            .or_else(|| exit.message.clone())
-            .or_else(|| exit.reason.clone());
-        return format!(
-            "exited with code {}: {}",
-            exit.exit_code,
-            detail.unwrap_or_default().trim()
-        );
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        let log = pods.logs(&pod.name_any(), &params).await.ok();
+        let log = log.filter(|line| !line.trim().is_empty());
+        let detail = log.or(exit.message.clone()).or(exit.reason.clone()).unwrap_or_default();
+        return format!("exited with code {}: {}", exit.exit_code, detail.trim());
     }
     let waiting = container
         .and_then(|container| container.state.as_ref()?.waiting.clone())
@@ -254,15 +237,9 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     }
     let warnings = ListParams::default()
         .fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
-    let events = Api::<Event>::namespaced(client.clone(), namespace)
-        .list(&warnings)
-        .await
-        .map(|list| list.items)
-        .unwrap_or_default();
-    let message = events
-        .into_iter()
-        .max_by_key(|event| event.last_timestamp.clone())
-        .and_then(|event| event.message);
+    let events = Api::<Event>::namespaced(client.clone(), namespace).list(&warnings).await;
+    let last = events.into_iter().flatten().max_by_key(|event| event.last_timestamp.clone());
+    let message = last.and_then(|event| event.message);
     let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
     message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

@@ -188,7 +188,7 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
             member.loopback
         );
     }
-    for name in installed.other_clusters() {
+    for name in installed.standalone_clusters() {
         errln!(
             "Warning: EtcdCluster {name} may keep its data in {}, which `kubeadm reset` empties \
              and `kubeadm upgrade` copies",

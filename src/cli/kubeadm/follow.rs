@@ -36,7 +36,7 @@ pub(super) async fn follow(
     if !view.screen.is_live() {
         follower = follower.printing(log_line);
     }
-    follower.set_waiting_for(NOT_RECONCILED.into());
+    follower.waiting_for = NOT_RECONCILED.into();
     while view.draw_during(follower.next_poll()).await {
         view.remark = match view.draw_during(clock::within(READ_TIMEOUT, api.get_opt(&name))).await
         {
@@ -66,10 +66,10 @@ pub(super) async fn follow(
             }
         };
         if !view.remark.is_empty() {
-            follower.set_waiting_for(view.remark.clone());
+            follower.waiting_for = view.remark.clone();
         }
     }
-    Err(KubeadmError::TimedOut(follower.waiting_for().to_owned()))
+    Err(KubeadmError::TimedOut(follower.waiting_for))
 }
 
 /// How long the operator must be blocked before the command exits.

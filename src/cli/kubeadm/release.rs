@@ -19,6 +19,7 @@ use crate::install::error::InstallError;
 use crate::install::installed::Installed;
 use crate::install::objects::{self, set, text};
 use crate::install::uninstall;
+use crate::mode::Mode;
 use crate::output::{errln, say};
 use crate::progress::Follower;
 
@@ -67,7 +68,7 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     match adopted {
         Some(cluster) => release_cluster(args, &client, &installed.namespace, cluster).await?,
         // An earlier run may have been interrupted after it had deleted the EtcdCluster.
-        None if !installed.mode().needs_pivot || installed.controller.is_none() => {}
+        None if installed.mode() == Mode::ADOPTED || installed.controller.is_none() => {}
         None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
     }
     delete_members(&client, &installed.namespace).await?;
@@ -126,12 +127,12 @@ async fn await_cleanup(client: &Client) -> Result<Installed, KubeadmError> {
     let mut follower = Follower::new(CLEANUP_TIMEOUT)
         .every(Duration::from_secs(1))
         .printing(|_, text| errln!("Still waiting: {text}"));
-    follower.set_waiting_for("some EtcdMembers or their pods still exist".into());
+    follower.waiting_for = "some EtcdMembers or their pods still exist".into();
     while follower.next_poll().await {
         let installed = Installed::read(client, None).await?;
         if !installed.has_members() || !installed.clusters.is_empty() {
             return Ok(installed);
         }
     }
-    Err(KubeadmError::TimedOut(follower.waiting_for().to_owned()))
+    Err(KubeadmError::TimedOut(follower.waiting_for))
 }

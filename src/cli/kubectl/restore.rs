@@ -24,6 +24,8 @@ use crate::output::errln;
 /// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
 /// half of that within a day.
 const RESTORE_REVISION_JUMP: u64 = 500_000_000;
+const API_IS_DOWN: &str =
+    "the Kubernetes API does not respond, which is expected while its data is replaced";
 
 /// How a restore finished.
 #[derive(Debug, PartialEq, Eq)]
@@ -153,25 +155,18 @@ async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Operat
     // When the datastore is restored, the EtcdRestore is lost with all other writes since the
     // backup. Only the EtcdCluster shows the result then.
     let cluster = session.api::<EtcdCluster>().get_opt(cluster).await;
-    match (restore, cluster) {
-        (Ok(restore), Ok(cluster)) => {
-            let data = if restore.is_some() {
-                ApiData::Original
-            } else {
-                api_data(session, created).await
+    match restore.and_then(|restore| Ok((restore, cluster?))) {
+        Ok((restore, cluster)) => {
+            let data = match restore {
+                Some(_) => ApiData::Original,
+                None => api_data(session, created).await,
             };
             progress(&restore_id(created), restore.as_ref(), cluster.as_ref(), data)
         }
-        (Err(error), _) | (_, Err(error)) => {
-            Operation::Pending(match session.explain("etcdrestores", error) {
-                KubectlError::Unreachable { .. } | KubectlError::Slow(_) => {
-                    "the Kubernetes API does not respond, which is expected while its data is \
-                     replaced"
-                        .into()
-                }
-                error => error.to_string(),
-            })
-        }
+        Err(error) => Operation::Pending(match session.explain("etcdrestores", error) {
+            KubectlError::Unreachable { .. } | KubectlError::Slow(_) => API_IS_DOWN.into(),
+            error => error.to_string(),
+        }),
     }
 }
 

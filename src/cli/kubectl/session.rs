@@ -94,8 +94,30 @@ impl Session {
 
     /// Explains a failed request for the resource `what`.
     pub(super) fn explain(&self, what: &str, error: kube::Error) -> KubectlError {
-        let cluster = self.cluster.as_deref().unwrap_or(DEFAULT_CLUSTER);
-        explain(what, error, &self.servers.current(), &self.namespace, cluster)
+        let (is_slow, url) = (is_slow(&error), self.servers.current());
+        match error {
+            kube::Error::Api(status) if is_slow => {
+                KubectlError::Slow(format!("the Kubernetes API is slow: {}", status.message))
+            }
+            kube::Error::Service(timeout) if is_slow => KubectlError::Slow(timeout.to_string()),
+            kube::Error::Api(status) => match status.code {
+                401 => KubectlError::Unauthenticated(status.message),
+                403 => KubectlError::Forbidden(status.message),
+                // The object is missing, not its resource type.
+                404 if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) => {
+                    KubectlError::NotFound(status.message)
+                }
+                404 => KubectlError::NotInstalled(what.to_owned()),
+                _ => KubectlError::Rejected(status.message),
+            },
+            kube::Error::SerdeError(source) => KubectlError::Unparsable { url, source },
+            other => KubectlError::Unreachable {
+                url,
+                why: root_cause(&other),
+                namespace: self.namespace.clone(),
+                cluster: self.cluster.as_deref().unwrap_or(DEFAULT_CLUSTER).to_owned(),
+            },
+        }
     }
 }
 
@@ -128,58 +150,28 @@ fn choose(
     }
 }
 
-fn explain(
-    what: &str,
-    error: kube::Error,
-    url: &str,
-    namespace: &str,
-    cluster: &str,
-) -> KubectlError {
-    let is_slow = is_slow(&error);
-    match error {
-        kube::Error::Api(status) if is_slow => {
-            KubectlError::Slow(format!("the Kubernetes API is slow: {}", status.message))
-        }
-        kube::Error::Service(timeout) if is_slow => KubectlError::Slow(timeout.to_string()),
-        kube::Error::Api(status) => match status.code {
-            401 => KubectlError::Unauthenticated(status.message),
-            403 => KubectlError::Forbidden(status.message),
-            // The object is missing, not its resource type.
-            404 if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) => {
-                KubectlError::NotFound(status.message)
-            }
-            404 => KubectlError::NotInstalled(what.to_owned()),
-            _ => KubectlError::Rejected(status.message),
-        },
-        kube::Error::SerdeError(source) => KubectlError::Unparsable { url: url.to_owned(), source },
-        other => KubectlError::Unreachable {
-            url: url.to_owned(),
-            why: root_cause(&other),
-            namespace: namespace.to_owned(),
-            cluster: cluster.to_owned(),
-        },
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use serde_json::{Value, json};
 
     use super::*;
 
+    /// The session sends no request.
+    fn explain(error: kube::Error) -> String {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let session = runtime.block_on(session(&url));
+        session.explain("etcdclusters", error).to_string()
+    }
+
     fn explained(code: u16, message: &str, details: Value) -> String {
         let status = serde_json::from_value(
             json!({"status": "Failure", "code": code, "message": message, "details": details}),
         )
         .unwrap();
-        explain(
-            "etcdclusters",
-            kube::Error::Api(Box::new(status)),
-            "https://10.0.0.1:6443",
-            "kube-system",
-            DEFAULT_CLUSTER,
-        )
-        .to_string()
+        explain(kube::Error::Api(Box::new(status)))
     }
 
     #[test]
@@ -218,11 +210,9 @@ pub(super) mod tests {
             "the API rejected the request: spec.size: too much"
         );
         let page = kube::Error::SerdeError(serde_json::from_str::<Value>("<html>").unwrap_err());
-        let message =
-            explain("etcdclusters", page, "https://10.0.0.1:6443", "kube-system", DEFAULT_CLUSTER)
-                .to_string();
+        let message = explain(page);
         assert!(
-            message.contains("cannot parse the response from https://10.0.0.1:6443")
+            message.contains("cannot parse the response from https://127.0.0.1:")
                 && message.contains("not an API server"),
             "{message}"
         );

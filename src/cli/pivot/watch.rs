@@ -29,7 +29,7 @@ pub(super) struct Watch<'a> {
     pub(super) generation: i64,
     /// Runs `--boot-command`, if that was given.
     pub(super) stopper: Option<BootStopper>,
-    /// Whether it is known yet that something will stop boot etcd, or the user was warned.
+    /// Whether the command has found out if anything will stop boot etcd.
     pub(super) has_checked_boot: bool,
     pub(super) reporter: &'a Reporter<'a>,
     /// True while this command is stopping boot etcd, which nothing else would finish.

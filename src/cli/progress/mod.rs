@@ -25,7 +25,8 @@ pub(crate) struct Follower {
     poll: Option<Result<(), ()>>,
     print: fn(Duration, &str),
     printed_at: Instant,
-    waiting_for: String,
+    /// What the command is waiting for. It is printed after each silence.
+    pub(crate) waiting_for: String,
 }
 
 impl Follower {
@@ -102,16 +103,7 @@ impl Follower {
         if !waiting_for.is_empty() && waiting_for != self.waiting_for {
             self.print(&waiting_for);
         }
-        self.set_waiting_for(waiting_for);
-    }
-
-    /// Records what the command is waiting for. It is printed only after a silence.
-    pub(crate) fn set_waiting_for(&mut self, waiting_for: String) {
         self.waiting_for = waiting_for;
-    }
-
-    pub(crate) fn waiting_for(&self) -> &str {
-        &self.waiting_for
     }
 }
 
@@ -161,7 +153,7 @@ mod tests {
             assert!(follower.next_poll().await);
             follower.show(text.into());
         }
-        follower.set_waiting_for("c".into());
+        follower.waiting_for = "c".into();
         follower.pause().await;
         assert_eq!(PRINTED.take(), ["a", "b"]);
         follower.printed_at -= MAX_SILENCE;

@@ -38,7 +38,7 @@ async fn wait_for_keeper(
 ) -> Result<RecoveryState, RecoverError> {
     // The timeout applies only until the keeper has picked up the request.
     let mut follower = follower(PICKUP_TIMEOUT);
-    follower.set_waiting_for("waiting for the keeper to pick up the request".into());
+    follower.waiting_for = "waiting for the keeper to pick up the request".into();
     loop {
         match recovery_state(paths, recovery) {
             Some(state) if matches!(state.step, RecoveryStep::Done | RecoveryStep::Failed) => {
@@ -71,7 +71,7 @@ pub(super) async fn wait_until_serving(paths: &Paths, lineage: u64) -> Result<()
          recovery ..."
     );
     let mut follower = follower(SERVING_TIMEOUT);
-    follower.set_waiting_for("waiting for etcd to serve the new data".into());
+    follower.waiting_for = "waiting for etcd to serve the new data".into();
     while keeper_state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
         if follower.has_timed_out() {
             return Err(RecoverError::NotServing { minutes: SERVING_TIMEOUT.as_secs() / 60 });

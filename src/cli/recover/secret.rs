@@ -17,8 +17,8 @@ const PROTOBUF: &[u8] = b"k8s\0";
 pub(super) enum SecretError {
     #[error(transparent)]
     Db(#[from] DbError),
-    #[error("it does not contain Secret {namespace}/{name}")]
-    Missing { namespace: String, name: String },
+    #[error("it does not contain Secret {0}")]
+    Missing(String),
     #[error("Secret {name} {source}")]
     Undecodable { name: String, source: DecodeError },
 }
@@ -39,12 +39,8 @@ pub(super) fn read(
 ) -> Result<BTreeMap<String, String>, SecretError> {
     // Only the end of the key is compared, because the API servers' prefix need not be `/registry`.
     let key = format!("/secrets/{namespace}/{name}");
-    let Some(stored) = Db::open(db)?.newest(|found| found.ends_with(key.as_bytes()))? else {
-        return Err(SecretError::Missing {
-            namespace: namespace.to_owned(),
-            name: name.to_owned(),
-        });
-    };
+    let stored = Db::open(db)?.newest(|found| found.ends_with(key.as_bytes()))?;
+    let stored = stored.ok_or_else(|| SecretError::Missing(format!("{namespace}/{name}")))?;
     decode(&stored).map_err(|source| SecretError::Undecodable { name: name.to_owned(), source })
 }
 
@@ -60,13 +56,8 @@ fn decode(stored: &[u8]) -> Result<BTreeMap<String, String>, DecodeError> {
         let entry = |entry| Some((text(field(entry, 1).first()?), text(field(entry, 2).first()?)));
         return Ok(data.filter_map(entry).collect());
     }
-    let secret: Secret = serde_json::from_slice(stored)?;
-    Ok(secret
-        .data
-        .unwrap_or_default()
-        .into_iter()
-        .map(|(key, value)| (key, text(&value.0)))
-        .collect())
+    let data = serde_json::from_slice::<Secret>(stored)?.data.unwrap_or_default();
+    Ok(data.into_iter().map(|(key, value)| (key, text(&value.0))).collect())
 }
 
 #[cfg(test)]
