@@ -131,8 +131,8 @@ fn is_first_run(installed: &Installed) -> bool {
     installed.clusters.iter().all(|cluster| cluster.pointer("/spec/kubeadm").is_none())
 }
 
-/// Returns once a node is lost. The checks may have missed it, because the Node of a machine that has
-/// died stays ready for up to 50 s.
+/// Returns once a node is lost. The checks may have missed it, because the Node of a machine that
+/// has died stays ready for up to 50 s.
 async fn until_node_is_lost(client: &Client) -> KubeadmError {
     loop {
         clock::sleep(NODE_POLL).await;

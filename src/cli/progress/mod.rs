@@ -107,8 +107,8 @@ impl Follower {
     }
 }
 
-/// Times how long the operator has been blocked for the same reason. A short block clears by itself,
-/// and must not end a command.
+/// Times how long the operator has been blocked for the same reason. A short block clears by
+/// itself, and must not end a command.
 #[derive(Default)]
 pub(crate) struct BlockTimer(Option<(HoldReason, Instant)>);
 
