@@ -1,16 +1,11 @@
-//! Output that the commands share: tables, sizes, durations, progress bars and text that is redrawn
-//! in place.
+//! Output that the commands share: tables, sizes, durations and colours.
 
 use std::io::Write as _;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use etcd_operator_client::clock::{self, Instant};
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressStyle;
 use tabwriter::TabWriter;
-
-/// How often progress is printed where it cannot be redrawn, as in a log file.
-const PLAIN_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// The `--output` flag.
 #[derive(Args, Clone, Copy)]
@@ -65,6 +60,16 @@ pub(crate) fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
+/// Prints text that may contain untrusted input. A closed pipe (`| head`) is ignored, so that it
+/// does not abort a command half way.
+pub(crate) fn print(text: &str) {
+    let _ = std::io::stdout().write_all(printable(text).as_bytes());
+}
+
+/// Prints a line with [`print()`].
+macro_rules! say {
+    ($($text:tt)*) => { $crate::output::print(&(format!($($text)*) + "\n")) };
+}
 /// `println!` for text that may contain untrusted input.
 macro_rules! outln {
     ($($text:tt)*) => { println!("{}", $crate::output::printable(&format!($($text)*))) };
@@ -73,7 +78,17 @@ macro_rules! outln {
 macro_rules! errln {
     ($($text:tt)*) => { eprintln!("{}", $crate::output::printable(&format!($($text)*))) };
 }
-pub(crate) use {errln, outln};
+pub(crate) use {errln, outln, say};
+
+/// A number with its noun: `1 member`, `3 members`.
+pub(crate) fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// The innermost cause of an error. That of a failed connection says the most.
+pub(crate) fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
+}
 
 /// A size in KiB or MiB.
 pub(crate) fn size(bytes: u64) -> String {
@@ -122,71 +137,7 @@ impl Theme {
     }
 }
 
-/// Lines at the bottom of the terminal that are redrawn in place.
-pub(crate) struct LiveText(ProgressBar);
-
-impl LiveText {
-    /// `None` if stdout is not a terminal, or is one that cannot move its cursor (`TERM=dumb`).
-    pub(crate) fn on_stdout() -> Option<Self> {
-        let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stdout())
-            .with_style(style("{msg}"));
-        (!bar.is_hidden()).then_some(Self(bar))
-    }
-
-    /// Replaces the text. An empty text clears it.
-    pub(crate) fn set(&self, text: String) {
-        if text != self.0.message() {
-            self.0.set_message(text);
-            self.0.force_draw();
-        }
-    }
-
-    /// Prints a permanent line above the text.
-    pub(crate) fn print_above(&self, line: &str) {
-        self.0.suspend(|| println!("{line}"));
-    }
-
-    /// Leaves the text on the screen and moves the cursor below it.
-    pub(crate) fn leave(self) {
-        self.0.set_draw_target(ProgressDrawTarget::hidden());
-        println!();
-    }
-}
-
-/// The progress of a transfer, on stderr: a bar on a terminal, otherwise an occasional line. The
-/// bar is cleared on drop.
-pub(crate) struct TransferBar {
-    bar: ProgressBar,
-    printed: Instant,
-}
-
-impl TransferBar {
-    pub(crate) fn new() -> Self {
-        let style = style("{msg} [{wide_bar}] {percent}%").progress_chars("=> ");
-        Self {
-            bar: ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr())
-                .with_style(style),
-            printed: clock::instant(),
-        }
-    }
-
-    /// Reports that `done` of `total` bytes have been `verb` ("read", "verified").
-    pub(crate) fn update(&mut self, verb: &str, done: u64, total: u64) {
-        let text = format!("{} of {} {verb}", size(done), size(total));
-        if !self.bar.is_hidden() {
-            self.bar.update(|state| {
-                state.set_len(total);
-                state.set_pos(done.min(total));
-            });
-            self.bar.set_message(text);
-        } else if self.printed.elapsed() >= PLAIN_PROGRESS_EVERY {
-            self.printed = clock::instant();
-            eprintln!("{text} ({}%)", (done.saturating_mul(100) / total.max(1)).min(100));
-        }
-    }
-}
-
-fn style(template: &str) -> ProgressStyle {
+pub(crate) fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 

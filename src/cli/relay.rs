@@ -21,7 +21,7 @@ use etcd_operator_types::url::{canonical, strict_address};
 
 use crate::output::outln;
 use crate::recover;
-use crate::runtime::{self, Threads};
+use crate::runtime;
 
 /// `etcd-operator relay …`.
 #[derive(Args)]
@@ -192,26 +192,19 @@ impl Install {
         let is_unchanged = installed.is_some() && !self.reset && relay.manifest().exists();
         let config = match installed {
             Some(config) if !self.reset => config,
-            before => {
-                let port = before.or(lost).map_or(self.port, |config| config.port);
-                let (node, installation) =
-                    (args.node_name.clone(), etcd_operator_client::unique_id("install"));
-                Config {
-                    format: FORMAT,
-                    node,
-                    port,
-                    installation,
-                    endpoints: self.boot_endpoint,
-                    ..Config::default()
-                }
-            }
+            before => Config {
+                format: FORMAT,
+                node: args.node_name.clone(),
+                port: before.or(lost).map_or(self.port, |config| config.port),
+                installation: etcd_operator_client::unique_id("install"),
+                endpoints: self.boot_endpoint,
+                ..Config::default()
+            },
         };
         relay.install(&config, Some(&self.image))?;
-        outln!(
-            "{}: {}",
-            if is_unchanged { "The relay is installed already" } else { "Installed the relay" },
-            relay.manifest().display()
-        );
+        let done =
+            if is_unchanged { "The relay is installed already" } else { "Installed the relay" };
+        outln!("{done}: {}", relay.manifest().display());
         outln!("Start the API server on this node with:\n  --etcd-servers={}", url(config.port));
         Ok(())
     }
@@ -266,7 +259,8 @@ pub fn main(args: RelayArgs) -> ExitCode {
 /// Runs a relay process on one thread, so that no request has to wake up another thread.
 fn run(process: impl Future<Output = Result<(), RelayError>>) -> ExitCode {
     start_logging();
-    let result = runtime::build(Threads::Current).map_err(RelayError::Io).and_then(|runtime| {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let result = runtime.map_err(RelayError::Io).and_then(|runtime| {
         let result = runtime.block_on(process);
         // A disk that hangs must not hold up the exit.
         runtime.shutdown_background();

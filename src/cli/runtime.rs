@@ -1,10 +1,9 @@
 //! The async runtime in which a command runs, and the exit code of a failure.
 
 use std::fmt::Display;
-use std::io;
 use std::process::ExitCode;
 
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Builder;
 
 use crate::output::errln;
 
@@ -12,37 +11,37 @@ use crate::output::errln;
 /// are used take memory.
 const WORKER_STACK_BYTES: usize = 8 << 20;
 
-/// The threads that run a command's tasks.
-#[derive(Clone, Copy)]
-pub(crate) enum Threads {
-    /// Only the calling thread.
-    Current,
-    /// Two worker threads besides the calling one.
-    Workers,
+/// An error that ends a command.
+pub(crate) trait CommandError: Display {
+    fn exit_code(&self) -> u8;
 }
 
-pub(crate) fn build(threads: Threads) -> io::Result<Runtime> {
-    match threads {
-        Threads::Current => Builder::new_current_thread().enable_all().build(),
-        Threads::Workers => Builder::new_multi_thread()
-            .worker_threads(2)
-            .thread_stack_size(WORKER_STACK_BYTES)
-            .enable_all()
-            .build(),
-    }
-}
-
-/// Runs a command that reports its own errors.
-pub(crate) fn run(threads: Threads, command: impl Future<Output = ExitCode>) -> ExitCode {
-    match build(threads) {
-        Ok(runtime) => runtime.block_on(command),
-        Err(error) => fail(&format!("cannot start: {error}")),
-    }
+/// Runs a command on the calling thread. `work` returns the exit code, or an error that is printed
+/// after the command's name.
+pub(crate) fn command<E: CommandError>(
+    name: &str,
+    work: impl Future<Output = Result<u8, E>>,
+) -> ExitCode {
+    run(Builder::new_current_thread(), async {
+        ExitCode::from(work.await.unwrap_or_else(|error| {
+            errln!("{name}: {error}");
+            error.exit_code()
+        }))
+    })
 }
 
 /// Runs an async command with worker threads, and reports its error.
 pub fn block_on<E: Display>(command: impl Future<Output = Result<(), E>>) -> ExitCode {
-    run(Threads::Workers, async { exit_code(command.await) })
+    let mut runtime = Builder::new_multi_thread();
+    runtime.worker_threads(2).thread_stack_size(WORKER_STACK_BYTES);
+    run(runtime, async { exit_code(command.await) })
+}
+
+fn run(mut runtime: Builder, command: impl Future<Output = ExitCode>) -> ExitCode {
+    match runtime.enable_all().build() {
+        Ok(runtime) => runtime.block_on(command),
+        Err(error) => fail(&format!("cannot start: {error}")),
+    }
 }
 
 /// Prints the error, if there is one, and returns exit code 0 or 1.

@@ -7,50 +7,55 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
+use super::kubeadm::KubeadmDirs;
 use super::names::{
-    AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, KUBEADM_PKI, PROTECTION, RBAC,
+    ADMISSION, AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC,
     STANDALONE,
 };
-use super::objects::{Id, get, items, list, text};
+use super::objects::{Id, get, list, name, text};
 use super::settings::Settings;
+use crate::mode::Mode;
 
-pub(super) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 
 #[derive(Debug, Default)]
-pub(super) struct Installed {
+pub(crate) struct Installed {
     /// The namespace that the other fields were read from.
-    pub(super) namespace: String,
+    pub(crate) namespace: String,
     /// The namespace of an existing installation, if it is a different one.
-    pub(super) other_namespace: Option<String>,
-    pub(super) namespace_object: Option<Value>,
-    pub(super) settings: Settings,
-    pub(super) controller: Option<Value>,
-    pub(super) agent: Option<Value>,
+    pub(crate) other_namespace: Option<String>,
+    pub(crate) namespace_object: Option<Value>,
+    pub(crate) settings: Settings,
+    pub(crate) controller: Option<Value>,
+    pub(crate) agent: Option<Value>,
     /// The controller's Role.
-    pub(super) role: Option<Value>,
-    pub(super) standalone_role: Option<Value>,
+    pub(crate) role: Option<Value>,
+    pub(crate) standalone_role: Option<Value>,
     /// The policy that guards against deletion.
-    pub(super) protection: Option<Value>,
+    pub(crate) protection: Option<Value>,
     /// The control-plane nodes.
-    pub(super) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<Node>,
     /// The EtcdClusters of all namespaces.
-    pub(super) clusters: Vec<Value>,
+    pub(crate) clusters: Vec<Value>,
     /// The EtcdMembers that have an etcd member assigned, in all namespaces.
-    pub(super) members: Vec<Value>,
+    pub(crate) members: Vec<Value>,
     /// The members' mirror pods. They are there even if all custom resources were deleted.
-    pub(super) member_pods: Vec<Pod>,
+    pub(crate) member_pods: Vec<Pod>,
 }
 
 impl Installed {
-    pub(super) fn nothing(namespace: Option<&str>) -> Self {
+    pub(crate) fn nothing(namespace: Option<&str>) -> Self {
         Self { namespace: namespace.unwrap_or(DEFAULT_NAMESPACE).to_owned(), ..Self::default() }
     }
 
-    pub(super) async fn read(
+    pub(crate) async fn read(
         client: &Client,
         namespace: Option<&str>,
     ) -> Result<Self, InstallError> {
-        let binding = get(client, &Id::new(RBAC, "ClusterRoleBinding", None, CONTROLLER)).await?;
+        let global = async |api_version, kind, name| {
+            get(client, &Id::new(api_version, kind, None, name)).await
+        };
+        let binding = global(RBAC, "ClusterRoleBinding", CONTROLLER).await?;
         let members: Vec<Value> = custom_resources(client, "EtcdMember")
             .await?
             .into_iter()
@@ -82,16 +87,7 @@ impl Installed {
             agent: local("apps/v1", "DaemonSet", AGENT).await?,
             role: local(RBAC, "Role", CONTROLLER).await?,
             standalone_role: local(RBAC, "Role", STANDALONE).await?,
-            protection: get(
-                client,
-                &Id::new(
-                    "admissionregistration.k8s.io/v1",
-                    "ValidatingAdmissionPolicy",
-                    None,
-                    PROTECTION,
-                ),
-            )
-            .await?,
+            protection: global(ADMISSION, "ValidatingAdmissionPolicy", PROTECTION).await?,
             nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
             member_pods,
@@ -100,55 +96,55 @@ impl Installed {
     }
 
     /// The EtcdClusters that the operator manages: those of its own namespace.
-    pub(super) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
+    pub(crate) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
         self.clusters
             .iter()
             .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
     }
 
-    /// The self-hosted EtcdCluster. If there are several, the controller serves the one that has
-    /// begun its pivot.
-    pub(super) fn datastore(&self) -> Option<&Value> {
-        let self_hosted = self.own_clusters().filter(|cluster| is_datastore(cluster));
-        self_hosted.min_by_key(|cluster| {
+    /// The names of the standalone EtcdClusters that the operator manages.
+    pub(crate) fn standalone_clusters(&self) -> Vec<&str> {
+        self.own_clusters().filter(|it| !Mode::of_object(it).is_datastore).map(name).collect()
+    }
+
+    /// The EtcdCluster that is this cluster's datastore. If there are several, the controller serves
+    /// the one that has begun its pivot.
+    pub(crate) fn datastore(&self) -> Option<&Value> {
+        let datastores = self.own_clusters().filter(|it| Mode::of_object(it).is_datastore);
+        datastores.min_by_key(|cluster| {
             (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
         })
     }
 
-    pub(super) fn has_members(&self) -> bool {
+    pub(crate) fn has_members(&self) -> bool {
         !self.members.is_empty() || !self.member_pods.is_empty()
     }
 
-    /// The directory of kubeadm's etcd certificates, if `adopt` has given it to the agent.
-    pub(super) fn kubeadm_pki(&self) -> Option<&str> {
-        let mut volumes = items(self.agent.as_ref()?, "/spec/template/spec/volumes").iter();
-        text(volumes.find(|volume| text(volume, "/name") == Some(KUBEADM_PKI))?, "/hostPath/path")
+    /// The mode of the cluster that the operator was installed for.
+    pub(crate) fn mode(&self) -> Mode {
+        KubeadmDirs::default().with_mounts_of(self.agent.as_ref()).mode()
     }
 
     /// The Helm release that owns the controller.
-    pub(super) fn helm_release(&self) -> Option<&str> {
+    pub(crate) fn helm_release(&self) -> Option<&str> {
         text(self.controller.as_ref()?, "/metadata/annotations/meta.helm.sh~1release-name")
     }
 
     /// The value of a label of the namespace.
-    pub(super) fn namespace_label(&self, label: &str) -> Option<&str> {
+    pub(crate) fn namespace_label(&self, label: &str) -> Option<&str> {
         self.namespace_object.as_ref()?.pointer("/metadata/labels")?.get(label)?.as_str()
     }
 }
 
-pub(super) fn is_datastore(cluster: &Value) -> bool {
-    cluster.pointer("/spec/selfHosted").or(cluster.pointer("/spec/kubeadm")).is_some()
-}
-
 /// The same condition as in the protection policy of `deploy/admission.yaml`.
-pub(super) fn has_begun_pivot(cluster: &Value) -> bool {
+pub(crate) fn has_begun_pivot(cluster: &Value) -> bool {
     cluster.pointer("/status/pivot/preflightID").is_some()
         && cluster.pointer("/spec/selfHosted/preflightOnly") != Some(&Value::Bool(true))
         && text(cluster, "/status/pivot/phase") != Some("Aborted")
 }
 
 /// The objects of one of our kinds, in all namespaces; none if the CRD is missing.
-pub(super) async fn custom_resources(
+pub(crate) async fn custom_resources(
     client: &Client,
     kind: &str,
 ) -> Result<Vec<Value>, InstallError> {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_operator_client::clock;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -14,15 +15,10 @@ use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
-use super::print::count;
-use crate::output::errln;
-use etcd_operator_client::clock;
-use etcd_operator_client::retry::Pace;
+use crate::output::{count, errln};
+use crate::progress::Follower;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// After this long, the cause of the wait is printed once. Pods normally start sooner, even with an
-/// image to pull.
-const NORMAL_WAIT: Duration = Duration::from_secs(45);
+const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
 
@@ -31,8 +27,7 @@ pub(super) async fn crds_established(
     client: &Client,
     timeout: Duration,
 ) -> Result<(), InstallError> {
-    let started = clock::instant();
-    let mut pace = Pace::new(POLL_INTERVAL);
+    let mut follower = Follower::new(timeout);
     for id in manifests::crds()?.iter().map(Id::of) {
         loop {
             let crd = objects::get(client, &id).await?.unwrap_or_default();
@@ -42,13 +37,13 @@ pub(super) async fn crds_established(
             }) {
                 break;
             }
-            if started.elapsed() > timeout {
+            if follower.has_timed_out() {
                 let messages: Vec<&str> =
                     conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
                 let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            pace.wait().await;
+            follower.pause().await;
         }
     }
     Ok(())
@@ -61,35 +56,33 @@ pub(super) async fn operator_running(
     namespace: &str,
     timeout: Duration,
 ) -> Result<String, InstallError> {
-    let started = clock::instant();
-    let mut has_explained = false;
-    let mut pace = Pace::new(POLL_INTERVAL);
+    let mut follower = Follower::new(timeout).printing(|_, text| errln!("Still waiting: {text}"));
     loop {
         let requested = clock::instant();
-        // A failed request is retried: the API may be restarting.
         let state = State::read(client, namespace).await;
         let took = requested.elapsed();
-        if let Some(state) = state.as_ref().ok().filter(|state| state.is_running()) {
-            return Ok(state.summary());
+        match &state {
+            Ok(state) if state.is_running() => return Ok(state.summary()),
+            Ok(_) => {}
+            // The API may be restarting.
+            Err(_) => follower.back_off(),
         }
-        let is_over = started.elapsed() >= timeout;
-        if is_over || (!has_explained && started.elapsed() >= NORMAL_WAIT) {
-            let problems = match &state {
-                Ok(state) => {
-                    let slow = (took >= SLOW_READ).then(|| {
-                        format!("the API is slow: reading this state took {} s", took.as_secs())
-                    });
-                    slow.into_iter().chain(state.problems(client, namespace).await).collect()
-                }
+        // Finding the problems takes further requests, so it is done only when they are printed.
+        if follower.has_timed_out() || follower.is_silent() {
+            let mut problems = match &state {
+                Ok(state) => state.problems(client, namespace).await,
                 Err(error) => vec![format!("a request to the API failed: {}", describe(error))],
             };
-            if is_over {
+            if state.is_ok() && took >= SLOW_READ {
+                let seconds = took.as_secs();
+                problems.insert(0, format!("the API is slow: reading this state took {seconds} s"));
+            }
+            if follower.has_timed_out() {
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }
-            problems.iter().for_each(|problem| errln!("Still waiting: {problem}"));
-            has_explained = true;
+            problems.iter().for_each(|problem| follower.print(problem));
         }
-        pace.wait_after(&state).await;
+        follower.pause().await;
     }
 }
 
@@ -105,24 +98,19 @@ struct State {
 
 impl State {
     async fn read(client: &Client, namespace: &str) -> Result<Self, kube::Error> {
-        let nodes = Api::<Node>::all(client.clone())
-            .list(&ListParams::default().labels(CONTROL_PLANE_LABEL))
-            .await?;
+        let control_plane = ListParams::default().labels(CONTROL_PLANE_LABEL);
+        let nodes = Api::<Node>::all(client.clone()).list(&control_plane).await?;
         let unreachable: Vec<String> =
             nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
-        let ours = ListParams::default().labels(
-            "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in \
-                (controller,agent)",
-        );
+        let ours =
+            format!("app.kubernetes.io/name=etcd-operator,{COMPONENT_LABEL} in (controller,agent)");
+        let ours = ListParams::default().labels(&ours);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
-            let has_exited = matches!(
-                pod.status.as_ref().and_then(|status| status.phase.as_deref()),
-                Some("Failed" | "Succeeded")
-            );
-            !has_exited
+            let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
+            !matches!(phase, Some("Failed" | "Succeeded"))
                 && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
         });
         let lease = Api::<Lease>::namespaced(client.clone(), namespace).get_opt(LEASE).await?;
@@ -154,14 +142,9 @@ impl State {
         if status.observed_generation < self.controller.metadata.generation {
             pending.push(unobserved(&format!("Deployment {CONTROLLER}")));
         } else if done < wanted {
-            let failure = status
-                .conditions
-                .iter()
-                .flatten()
-                .find(|condition| condition.type_ == "ReplicaFailure");
-            let cause = failure
-                .and_then(|condition| condition.message.as_ref())
-                .map(|message| format!(": {message}"));
+            let mut conditions = status.conditions.iter().flatten();
+            let failure = conditions.find(|condition| condition.type_ == "ReplicaFailure");
+            let cause = failure.and_then(|it| Some(format!(": {}", it.message.as_ref()?)));
             pending.push(format!(
                 "{done} of {wanted} controllers are up to date and available{}",
                 cause.unwrap_or_default()
@@ -183,12 +166,8 @@ impl State {
 
     fn summary(&self) -> String {
         let of = |component: &str| {
-            let is_one = |pod: &&Pod| {
-                pod.labels()
-                    .get("app.kubernetes.io/component")
-                    .is_some_and(|label| label == component)
-            };
-            count(self.pods.iter().filter(is_one).count(), component)
+            let labels = self.pods.iter().filter_map(|pod| pod.labels().get(COMPONENT_LABEL));
+            count(labels.filter(|label| *label == component).count(), component)
         };
         let skipped = if self.unreachable.is_empty() {
             String::new()
@@ -202,11 +181,8 @@ impl State {
         let mut problems = self.pending_rollouts();
         for pod in self.pods.iter().filter(|pod| !is_ready(pod)) {
             let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
-            problems.push(format!(
-                "pod {}{place}: {}",
-                pod.name_any(),
-                why_not_ready(client, namespace, pod).await
-            ));
+            let why = why_not_ready(client, namespace, pod).await;
+            problems.push(format!("pod {}{place}: {why}", pod.name_any()));
         }
         if problems.is_empty() {
             problems.push(format!(
@@ -219,7 +195,7 @@ impl State {
 
 /// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
 /// reports it, and runs pods on the host's network all the same.
-pub(super) fn is_unreachable(node: &Node) -> bool {
+pub(crate) fn is_unreachable(node: &Node) -> bool {
     let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
@@ -247,19 +223,11 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     });
     if let Some(exit) = exit {
         let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
-        let log = Api::<Pod>::namespaced(client.clone(), namespace)
-            .logs(&pod.name_any(), &params)
-            .await
-            .ok();
-        let detail = log
-            .filter(|line| !line.trim().is_empty())
-            .or_else(|| exit.message.clone())
-            .or_else(|| exit.reason.clone());
-        return format!(
-            "exited with code {}: {}",
-            exit.exit_code,
-            detail.unwrap_or_default().trim()
-        );
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        let log = pods.logs(&pod.name_any(), &params).await.ok();
+        let log = log.filter(|line| !line.trim().is_empty());
+        let detail = log.or(exit.message.clone()).or(exit.reason.clone()).unwrap_or_default();
+        return format!("exited with code {}: {}", exit.exit_code, detail.trim());
     }
     let waiting = container
         .and_then(|container| container.state.as_ref()?.waiting.clone())
@@ -269,15 +237,9 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     }
     let warnings = ListParams::default()
         .fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
-    let events = Api::<Event>::namespaced(client.clone(), namespace)
-        .list(&warnings)
-        .await
-        .map(|list| list.items)
-        .unwrap_or_default();
-    let message = events
-        .into_iter()
-        .max_by_key(|event| event.last_timestamp.clone())
-        .and_then(|event| event.message);
+    let events = Api::<Event>::namespaced(client.clone(), namespace).list(&warnings).await;
+    let last = events.into_iter().flatten().max_by_key(|event| event.last_timestamp.clone());
+    let message = last.and_then(|event| event.message);
     let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
     message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

@@ -13,8 +13,10 @@ use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, GROUP};
-use super::objects::{self, Id, items, text};
-use super::print::{count, say};
+use super::objects::{self, Id, items, name, strings, text};
+use crate::mode::Mode;
+use crate::output::{count, say};
+use crate::runtime;
 
 /// Remove the operator
 ///
@@ -39,7 +41,7 @@ pub struct UninstallArgs {
 /// Runs `uninstall`.
 #[must_use]
 pub fn main(args: &UninstallArgs) -> ExitCode {
-    super::run("uninstall", uninstall(args))
+    runtime::command("etcd-operator uninstall", async { uninstall(args).await.map(|()| 0) })
 }
 
 async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
@@ -47,7 +49,7 @@ async fn uninstall(args: &UninstallArgs) -> Result<(), InstallError> {
     let installed = Installed::read(&client, args.namespace.as_deref()).await?;
     if args.dry_run {
         let (existing, _) = removable(&client, &installed).await?;
-        existing.iter().for_each(|id| say(&format!("Would delete {id}")));
+        existing.iter().for_each(|id| say!("Would delete {id}"));
         return Ok(());
     }
     remove(&client, &installed).await
@@ -70,12 +72,12 @@ async fn removable(
         }
     }
     if existing.is_empty() {
-        say(&format!("The operator is not installed in namespace {}", installed.namespace));
+        say!("The operator is not installed in namespace {}", installed.namespace);
     }
     Ok((existing, used_crds))
 }
 
-pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
+pub(crate) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
     let (namespace, (existing, used_crds)) =
         (&installed.namespace, removable(client, installed).await?);
     if existing.is_empty() {
@@ -90,18 +92,18 @@ pub(super) async fn remove(client: &Client, installed: &Installed) -> Result<(),
         }
         objects::delete(client, id).await?;
     }
-    say(&format!(
+    say!(
         "Removed the operator from namespace {namespace}: {} deleted",
         count(existing.len(), "object")
-    ));
+    );
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
-    say(&format!("Kept: {kept}the namespace, all files on the nodes{crds}"));
+    say!("Kept: {kept}the namespace, all files on the nodes{crds}");
     Ok(())
 }
 
 /// The Secret that stays, as the start of a list.
 async fn kept_secret(client: &Client, installed: &Installed) -> Result<String, InstallError> {
-    if installed.kubeadm_pki().is_none() {
+    if installed.mode().manages_certificates {
         return Ok("the CA's Secret, ".into());
     }
     let id = Id::new("v1", "Secret", Some(&installed.namespace), DEFAULT_CA_SECRET);
@@ -119,13 +121,9 @@ fn refusals(installed: &Installed) -> Vec<String> {
     }
     let mut refusals: Vec<String> = installed.clusters.iter().map(cluster_refusal).collect();
     if refusals.is_empty() && installed.has_members() {
-        let members = installed
-            .members
-            .iter()
-            .filter_map(|member| Some(format!("EtcdMember {}", text(member, "/metadata/name")?)));
-        let names: Vec<String> = members
-            .chain(installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any())))
-            .collect();
+        let members = installed.members.iter().map(|it| format!("EtcdMember {}", name(it)));
+        let pods = installed.member_pods.iter().map(|pod| format!("pod {}", pod.name_any()));
+        let names: Vec<String> = members.chain(pods).collect();
         refusals.push(format!(
             "etcd members exist without an EtcdCluster ({}); if their cluster was just deleted, \
              wait until they are gone; otherwise create it again, see EtcdNotManaged in \
@@ -142,10 +140,8 @@ fn refusals(installed: &Installed) -> Vec<String> {
 fn cluster_refusal(cluster: &Value) -> String {
     let field = |pointer| text(cluster, pointer).unwrap_or_default();
     let (namespace, name) = (field("/metadata/namespace"), field("/metadata/name"));
-    if cluster.pointer("/spec/kubeadm").is_some() {
-        format!(
-            "EtcdCluster {namespace}/{name} has adopted kubeadm's etcd; use etcd-operator release"
-        )
+    if let Some(refusal) = Mode::of_object(cluster).uninstall_refusal {
+        format!("EtcdCluster {namespace}/{name} {refusal}")
     } else if has_begun_pivot(cluster) {
         let can_abort = cluster.pointer("/status/pivot/bootRemoved").is_none();
         format!(
@@ -208,10 +204,7 @@ fn left_by_the_controller(installed: &Installed) -> Vec<Id> {
                 Some("configmaps") => ("v1", "ConfigMap", |name| name.ends_with("-endpoints")),
                 _ => continue,
             };
-        let names = items(rule, "/resourceNames")
-            .iter()
-            .filter_map(Value::as_str)
-            .filter(|name| is_ours(name));
+        let names = strings(rule, "/resourceNames").filter(|name| is_ours(name));
         ids.extend(names.map(|name| Id::new(api_version, kind, Some(&installed.namespace), name)));
     }
     ids

@@ -17,9 +17,7 @@ pub(super) enum Goal {
 
 impl Goal {
     pub(super) fn stages(self) -> &'static [Stage] {
-        use Stage::{
-            Abort, Clients, Join, Leader, Preflight, Prepare, RemoveBoot, Snapshot, Verify,
-        };
+        use Stage::*;
         match self {
             Self::Pivot => {
                 &[Preflight, Snapshot, Prepare, Join, Clients, Verify, Leader, RemoveBoot]
@@ -109,8 +107,8 @@ impl Stage {
     pub(super) fn normal_wait(self) -> Duration {
         Duration::from_secs(match self {
             Self::Preflight | Self::Verify | Self::Leader => 30,
-            // These copy the database, or wait for a kubelet, which rereads its manifests every 20
-            // s.
+            // These copy the database, or wait for a kubelet, which rereads its manifests every
+            // 20 s.
             Self::Snapshot | Self::Join | Self::RemoveBoot | Self::Abort => 60,
             // The nodes may have to pull the image.
             Self::Prepare => 90,

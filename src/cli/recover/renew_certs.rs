@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::{Layout, Order, Paths};
+use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
@@ -14,11 +14,12 @@ use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::strict_address;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::certificates::{CA, LEAVES, check, format_time};
+use super::certificates::{CA, LEAVES, check, expiry};
 use super::collect::DB_FILE;
 use super::error::RecoverError;
 use super::secret;
 use super::target::{Target, keeper_state};
+use crate::mode::Mode;
 use crate::output::outln;
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
@@ -78,7 +79,7 @@ struct Addresses {
 impl RenewCerts {
     pub(super) fn run(self) -> Result<(), RecoverError> {
         let (paths, node) = (self.target.paths(), self.target.node_name());
-        if paths.layout == Layout::Kubeadm {
+        if !Mode::of_node(&paths, None).manages_certificates {
             return Err(RecoverError::KubeadmCertificates);
         }
         let (order, peers) = member(&paths)?;
@@ -218,10 +219,6 @@ fn read_leaf(pki: &Path, name: &'static str, usage: Usage) -> Result<Leaf, Recov
     // An unreadable certificate is not an error, because it is about to be replaced.
     let current = read_text(&file).unwrap_or_default();
     Ok(Leaf { name, usage, file, current, request })
-}
-
-fn expiry(pem: &str) -> String {
-    pki::validity(pem).map(|valid| format_time(valid.end)).unwrap_or_default()
 }
 
 /// Why a certificate needs renewal, or `None` if it does not.

@@ -15,6 +15,7 @@ use serde::Serialize;
 
 use super::overview::Certificate;
 use crate::links::BACKUP;
+use crate::mode::Mode;
 
 /// A certificate that expires sooner was not renewed in time. The alert EtcdCertificateExpires has
 /// the same limit.
@@ -48,13 +49,8 @@ pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> V
         reason: condition.reason.clone(),
         message: condition.message.clone(),
     };
-    status
-        .conditions
-        .iter()
-        .filter(is_unhealthy)
-        .filter(|condition| condition.message != verdict_message)
-        .map(notice)
-        .collect()
+    let others = status.conditions.iter().filter(|it| it.message != verdict_message);
+    others.filter(is_unhealthy).map(notice).collect()
 }
 
 /// The problems that a member's agent and keeper report.
@@ -144,7 +140,7 @@ pub(super) fn expiry(certificate: &Certificate, now: Timestamp) -> Option<Notice
 /// and a defragmentation cannot corrupt a member that receives a snapshot (etcd#20271).
 const FIXED_VERSIONS: [EtcdVersion; 2] = [EtcdVersion::new(3, 5, 23), EtcdVersion::new(3, 6, 5)];
 
-pub(super) fn old_etcd(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Notice> {
+pub(super) fn old_etcd(mode: Mode, status: &EtcdClusterStatus) -> Option<Notice> {
     let versions = status.member_states.iter().filter_map(|it| EtcdVersion::parse(&it.version));
     let outdated = versions.filter_map(|runs| {
         let fixed =
@@ -152,7 +148,7 @@ pub(super) fn old_etcd(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Opt
         Some((runs, fixed))
     });
     let (runs, fixed) = outdated.min()?;
-    let means = if cluster.spec.kubeadm.is_some() { "`kubeadm upgrade`" } else { "spec.version" };
+    let means = mode.etcd_upgraded_with;
     Some(Notice {
         subject: format!("etcd {runs}"),
         reason: String::new(),

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::notices::{self, Notice};
 use crate::kubectl::lease::{Leadership, NO_LEADER_ALERT};
 use crate::kubectl::verdict::Verdict;
+use crate::mode::Mode;
 
 /// What was read from the API.
 pub(super) struct Observed {
@@ -102,7 +103,7 @@ impl Observed {
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(certificates.first().and_then(|first| notices::expiry(first, self.now)));
-        notices.extend(notices::old_etcd(&self.cluster, &status));
+        notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
         notices.extend(backup.is_none().then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_drill));
@@ -153,18 +154,13 @@ impl Observed {
         let condition = |kind: ConditionType| {
             status.conditions.iter().find(|condition| condition.type_ == <&str>::from(kind))
         };
-        let reason_and_message =
-            |condition: &Condition| (condition.reason.clone(), condition.message.clone());
-        if let Some(degraded) =
-            condition(ConditionType::Degraded).filter(|condition| condition.status != "False")
-        {
-            return unhealthy(reason_and_message(degraded));
-        }
+        let degraded = condition(ConditionType::Degraded).filter(|it| it.status != "False");
         // While the cluster is being created, etcd need not be available yet.
-        if let Some(available) = condition(ConditionType::Available)
-            .filter(|c| c.status != "True" && status.phase() == Some(ClusterPhase::Running))
-        {
-            return unhealthy(reason_and_message(available));
+        let is_running = status.phase() == Some(ClusterPhase::Running);
+        let unavailable =
+            condition(ConditionType::Available).filter(|it| is_running && it.status != "True");
+        if let Some(fault) = degraded.or(unavailable) {
+            return unhealthy((fault.reason.clone(), fault.message.clone()));
         }
         if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
             let message =

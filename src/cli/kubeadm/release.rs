@@ -4,24 +4,24 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
-use etcd_operator_client::clock;
-use etcd_operator_types::AdoptionPhase;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::follow::follow;
+use super::goal::Goal;
 use super::local::LocalArgs;
 use super::{KubeadmError, has_failed};
 use crate::install::args::Connection;
 use crate::install::error::InstallError;
 use crate::install::installed::Installed;
-use crate::install::objects::{self, text};
-use crate::install::print::say;
+use crate::install::objects::{self, set, text};
 use crate::install::uninstall;
+use crate::mode::Mode;
+use crate::output::{errln, say};
+use crate::progress::Follower;
 
 /// How long the kubelets may take to delete the mirror pods of the keepers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
@@ -56,7 +56,7 @@ pub struct ReleaseArgs {
 /// Runs `release`.
 #[must_use]
 pub fn main(args: &ReleaseArgs) -> ExitCode {
-    super::run("release", async {
+    super::run("etcd-operator release", async {
         if args.local { Ok(args.node.release()?) } else { release(args).await }
     })
 }
@@ -68,12 +68,12 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     match adopted {
         Some(cluster) => release_cluster(args, &client, &installed.namespace, cluster).await?,
         // An earlier run may have been interrupted after it had deleted the EtcdCluster.
-        None if installed.kubeadm_pki().is_some() || installed.controller.is_none() => {}
+        None if installed.mode() == Mode::ADOPTED || installed.controller.is_none() => {}
         None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
     }
     delete_members(&client, &installed.namespace).await?;
     let installed = await_cleanup(&client).await?;
-    say("kubeadm's own pods run etcd.");
+    say!("kubeadm's own pods run etcd.");
     if args.keep_operator || !installed.clusters.is_empty() || installed.controller.is_none() {
         return Ok(());
     }
@@ -86,24 +86,26 @@ async fn release_cluster(
     namespace: &str,
     adopted: &Value,
 ) -> Result<(), KubeadmError> {
-    let name = text(adopted, "/metadata/name").unwrap_or_default();
+    let name = objects::name(adopted);
     let attempt = adopted.pointer("/spec/kubeadm/attempt").and_then(Value::as_u64).unwrap_or(0);
     let api = Api::<EtcdCluster>::namespaced(client.clone(), namespace);
-    let mut kubeadm = serde_json::Map::from_iter([("release".to_owned(), json!(true))]);
-    kubeadm.extend(args.allow_pause.then(|| ("allowPause".to_owned(), json!(true))));
-    let is_retry = args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default());
-    kubeadm.extend(is_retry.then(|| ("attempt".to_owned(), json!(attempt + 1))));
-    let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
-    let cluster = api.patch(name, &PatchParams::default(), &patch).await;
+    let mut patch = json!({"spec": {"kubeadm": {"release": true}}});
+    if args.allow_pause {
+        set(&mut patch, "/spec/kubeadm/allowPause", true);
+    }
+    if args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default()) {
+        set(&mut patch, "/spec/kubeadm/attempt", attempt + 1);
+    }
+    let cluster = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
-    let is_done = |status: &AdoptionStatus, _: &_| status.phase() == Some(AdoptionPhase::Released);
-    follow(&api, &cluster, Duration::from_secs(args.timeout), is_done).await?;
+    follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
     Ok(())
 }
 
-/// The EtcdMembers of a datastore are not garbage-collected.
+/// Deletes the released EtcdMembers. Those of a datastore have no owner, so they are not
+/// garbage-collected.
 async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallError> {
     let api = Api::<EtcdMember>::namespaced(client.clone(), namespace);
     let members = match objects::list(api.clone(), CLUSTER_LABEL).await {
@@ -122,17 +124,15 @@ async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallE
 }
 
 async fn await_cleanup(client: &Client) -> Result<Installed, KubeadmError> {
-    let started = clock::instant();
-    loop {
+    let mut follower = Follower::new(CLEANUP_TIMEOUT)
+        .every(Duration::from_secs(1))
+        .printing(|_, text| errln!("Still waiting: {text}"));
+    follower.waiting_for = "some EtcdMembers or their pods still exist".into();
+    while follower.next_poll().await {
         let installed = Installed::read(client, None).await?;
         if !installed.has_members() || !installed.clusters.is_empty() {
             return Ok(installed);
         }
-        if started.elapsed() > CLEANUP_TIMEOUT {
-            return Err(KubeadmError::TimedOut(
-                "some EtcdMembers or their pods still exist".into(),
-            ));
-        }
-        clock::sleep(Duration::from_secs(1)).await;
     }
+    Err(KubeadmError::TimedOut(follower.waiting_for))
 }

@@ -1,4 +1,4 @@
-//! `etcd-operator release --local`: the way back that needs nothing but the node's disk.
+//! `etcd-operator release --local`: gives one member back to kubeadm, without the API.
 
 use std::io;
 use std::path::PathBuf;
@@ -8,8 +8,7 @@ use etcd_operator_node::contract::Paths;
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
 
-use crate::install::print::say;
-use crate::output::errln;
+use crate::output::{errln, say};
 
 /// Where the node has the cluster's files.
 #[derive(Args, Debug)]
@@ -59,14 +58,15 @@ impl LocalArgs {
         let pods = ["etcd", "relay-etcd", "rehearsal-etcd"]
             .map(|pod| self.static_pod_path.join(format!("{pod}-{}.yaml", self.cluster)));
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
-            say("kubeadm's own pod runs etcd on this node already.");
+            say!("kubeadm's own pod runs etcd on this node already.");
             return Ok(());
         }
         let data = manifest.data_dir().ok_or_else(|| LocalError::NotOnNode(file.clone()))?;
         if !data.join("member/wal").is_dir() {
             return Err(LocalError::NoData(data));
         }
-        // This comes first, or the agent would undo the rest. A full disk must not block it.
+        // The flag comes first, or the agent would undo the rest. A failure to write it is only a
+        // warning, because a full disk must not block the release.
         let flag = paths.released_flag();
         if let Err(error) = files::write_text(&flag, b"") {
             errln!("Warning: {}: {error}; the agent may adopt this node again", flag.display());
@@ -78,8 +78,10 @@ impl LocalArgs {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
-        say("kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
-             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest.");
+        say!(
+            "kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
+             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest."
+        );
         Ok(())
     }
 }
