@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
 use etcd_operator_client::clock;
@@ -67,6 +68,9 @@ pub struct AdoptArgs {
     /// Secret for pulling the operator's image (repeatable)
     #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = args::object_name)]
     image_pull_secrets: Vec<String>,
+    /// SELinux type of the agent, such as spc_t
+    #[arg(long, value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
+    selinux_type: Option<String>,
     /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
     #[arg(long, value_name = "DIR", value_parser = paths::parse)]
     static_pod_path: Option<String>,
@@ -217,6 +221,7 @@ impl AdoptArgs {
             image: self.image.clone(),
             set: self.set.clone(),
             image_pull_secrets: self.image_pull_secrets.clone(),
+            selinux_type: self.selinux_type.clone(),
             static_pod_path: self.static_pod_path.clone(),
             member_dirs: KubeadmDirs::of(members),
             has_more_checks: true,

@@ -55,8 +55,7 @@ pub(super) enum RecoverError {
     InvalidCertificates(String),
     #[error(
         "this node never had a member, so it knows neither the cluster nor its own URLs: {0}. Run \
-         this on a node that had a member. If none is left, restore a backup into a boot etcd and \
-         pivot (see {ALL_MACHINES_LOST})"
+         this on a node that had a member. If none is left, see {ALL_MACHINES_LOST}"
     )]
     NeverHadMember(String),
     #[error(
@@ -110,9 +109,7 @@ pub(super) enum RecoverError {
     Unpack(#[from] UnpackError),
     #[error(transparent)]
     BackupVersion(#[from] BackupVersionError),
-    #[error(
-        "{0}. Restore a backup from before the pivot into a boot etcd (see {ALL_MACHINES_LOST})"
-    )]
+    #[error("{0}. Use another backup, or rebuild the control plane from it: {ALL_MACHINES_LOST}")]
     WrongBackup(#[from] WrongBackup),
 
     // The keeper's work.
