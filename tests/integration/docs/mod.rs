@@ -5,6 +5,7 @@ mod crds;
 mod imports;
 mod links;
 pub mod markdown;
+mod modes;
 mod monitoring;
 mod reference;
 mod runbooks;
