@@ -411,6 +411,20 @@ impl TestBed {
     pub fn new(bed: Bed) -> Self {
         Self(bed)
     }
+
+    /// Moves the nodes' logs to `target/failed/<test>`, where they outlast the bed.
+    fn keep_logs(&self) -> Result<()> {
+        let test = std::thread::current().name().unwrap_or("test").replace("::", "-");
+        let dir = self.0.layout.checkout.join("target/failed").join(test);
+        let _ = fs::remove_dir_all(&dir);
+        fs::create_dir_all(&dir).at(&dir)?;
+        for node in self.0.options().all() {
+            let logs = self.0.layout.disk(&node, "var/log");
+            fs::rename(&logs, dir.join(&node.name)).at(&logs)?;
+        }
+        progress(format!("the nodes' logs are in {}", dir.display()));
+        Ok(())
+    }
 }
 
 impl std::ops::Deref for TestBed {
@@ -430,6 +444,11 @@ impl Drop for TestBed {
     fn drop(&mut self) {
         if std::env::var_os("BED_KEEP").is_some() {
             return progress("BED_KEEP is set: the bed stays up");
+        }
+        if std::thread::panicking()
+            && let Err(e) = self.keep_logs()
+        {
+            progress(format!("cannot keep the logs: {e}"));
         }
         if let Err(e) = down(&self.0.layout) {
             progress(format!("bed down: {e}"));

@@ -9,6 +9,7 @@ mod round;
 
 use std::process::Command;
 
+use etcd_operator_bed::{Layout, wait_for_lock};
 use serde_json::{Value, json};
 
 use self::round::Round;
@@ -64,6 +65,9 @@ fn rounds(mut cuts: u64, start: fn(u8) -> Fixture, play: fn(&mut Round, &Fixture
     while cuts > 0 {
         let nodes = if seed.is_multiple_of(4) { 3 } else { 1 };
         println!("== the round of TEST_SEED={seed}, on {nodes} node(s)");
+        // With two such rounds on two cores, the API servers time out on their own health checks.
+        let turn = Layout::find(None).unwrap().frozen().join("scenario-three-nodes.lock");
+        let _turn = (nodes == 3).then(|| wait_for_lock(&turn).unwrap());
         let fixture = start(nodes);
         let mut round = Round::new(&fixture, seed, cuts);
         play(&mut round, &fixture);
