@@ -12,4 +12,5 @@ mod lived_in;
 mod operations;
 mod power_cut;
 mod rollback;
+mod runbooks;
 mod upgrade;

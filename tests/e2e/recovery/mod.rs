@@ -2,5 +2,5 @@
 
 mod expired_certificates;
 mod power_cut;
-mod quorum_loss;
+pub(crate) mod quorum_loss;
 mod reinstall;

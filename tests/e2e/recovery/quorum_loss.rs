@@ -75,7 +75,6 @@ fn until_healed(fixture: &Fixture, since: Instant) {
 #[test]
 fn losing_two_of_three_disks_loses_no_acknowledged_write() {
     let fixture = Fixture::pivoted(3);
-    let all = fixture.bed.options().all();
     let before = status(&fixture);
     assert_eq!(before["lineage"], 1);
     let verdict = fixture.under_witness(
@@ -84,32 +83,7 @@ fn losing_two_of_three_disks_loses_no_acknowledged_write() {
             // The API is down until the recovery, which starts a new lineage.
             options.allow.extend([Invariant::FailedWrite, Invariant::Tolerance, Invariant::I4]);
         },
-        || {
-            fixture.bed.power_cut(&all).unwrap();
-            let reports: Vec<PathBuf> = all.iter().map(|node| report(&fixture, node)).collect();
-            let reported = survivor(&fixture, &reports);
-            println!("{reported:#}");
-            assert_eq!(reported["complete"], true, "{reported:#}");
-            let last = node_named(&fixture, reported["survivor"].as_str().unwrap());
-            let others: Vec<Node> =
-                all.iter().filter(|node| node.name != last.name).cloned().collect();
-            for node in &others {
-                fixture.bed.wipe(node).unwrap();
-            }
-            fixture.bed.start(std::slice::from_ref(&last)).unwrap();
-            until_keeper_reports(&last, &fixture, "ColdStart");
-            let started = recover_from_survivor(&fixture, &last, &others, &reports);
-            // The only API server may run on one of the other nodes.
-            fixture.bed.start(&others).unwrap();
-            fixture.bed.wait_api().unwrap();
-            println!(
-                "== the API answers {:.1} s after the recovery was requested",
-                started.elapsed().as_secs_f32()
-            );
-            until_healed(&fixture, started);
-            let why = recover(&last, &["from-survivor"]).unwrap_err();
-            assert!(why.contains("the cluster has quorum"), "{why}");
-        },
+        || lose_two_disks_and_recover(&fixture),
     );
     let after = status(&fixture);
     assert_ne!(after["clusterID"], before["clusterID"], "{after:#}");
@@ -119,6 +93,34 @@ fn losing_two_of_three_disks_loses_no_acknowledged_write() {
         verdict.writes.failed, verdict.writes.due
     );
     fixture.wait_converged();
+}
+
+/// Keeps only the disk with the most data, and follows the runbook until there are three members.
+pub(crate) fn lose_two_disks_and_recover(fixture: &Fixture) {
+    let all = fixture.bed.options().all();
+    fixture.bed.power_cut(&all).unwrap();
+    let reports: Vec<PathBuf> = all.iter().map(|node| report(fixture, node)).collect();
+    let reported = survivor(fixture, &reports);
+    println!("{reported:#}");
+    assert_eq!(reported["complete"], true, "{reported:#}");
+    let last = node_named(fixture, reported["survivor"].as_str().unwrap());
+    let others: Vec<Node> = all.iter().filter(|node| node.name != last.name).cloned().collect();
+    for node in &others {
+        fixture.bed.wipe(node).unwrap();
+    }
+    fixture.bed.start(std::slice::from_ref(&last)).unwrap();
+    until_keeper_reports(&last, fixture, "ColdStart");
+    let started = recover_from_survivor(fixture, &last, &others, &reports);
+    // The only API server may run on one of the other nodes.
+    fixture.bed.start(&others).unwrap();
+    fixture.bed.wait_api().unwrap();
+    println!(
+        "== the API answers {:.1} s after the recovery was requested",
+        started.elapsed().as_secs_f32()
+    );
+    until_healed(fixture, started);
+    let why = recover(&last, &["from-survivor"]).unwrap_err();
+    assert!(why.contains("the cluster has quorum"), "{why}");
 }
 
 /// Follows the runbook on the last node. Returns the time at which the recovery was requested.
