@@ -64,13 +64,16 @@ impl Kubeadm {
                 }
                 break;
             }
-            private.take_if(|etcd| etcd.reap().is_some());
             if keeper.events.next(instant() + POLL).await == Event::Terminate {
                 next = Next::Terminate;
             }
+            // The wait may have consumed its SIGCHLD, for which `stop_etcd` would wait for ever.
+            private.take_if(|etcd| etcd.reap().is_some());
         }
-        if let Some(etcd) = private {
-            keeper.stop_etcd(&etcd, DRAIN).await;
+        if let Some(etcd) = private
+            && keeper.stop_etcd(&etcd, DRAIN).await == Next::Terminate
+        {
+            next = Next::Terminate;
         }
         keeper.record_stop();
         next
