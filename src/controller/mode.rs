@@ -1,7 +1,7 @@
 //! Finds out whether a cluster is pivoted, adopted or standalone. [`Mode`] says what differs.
 
 use etcd_operator_api::cluster::{AdoptionStatus, SelfHosted};
-use etcd_operator_api::member::Role;
+use etcd_operator_api::member::{EtcdMemberSpec, Role};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember};
 use etcd_operator_plan::mode::{Evidence, Mode, NodeEvidence};
 use etcd_operator_types::url;
@@ -42,6 +42,12 @@ pub(crate) fn pivot(cluster: &EtcdCluster) -> Option<SelfHosted> {
     let mut pivot = cluster.spec.self_hosted.clone()?;
     pivot.boot_member_client_endpoint = url::canonical(&pivot.boot_member_client_endpoint);
     Some(pivot)
+}
+
+/// Whether a member was adopted. It keeps its name and its pod even if the EtcdCluster has been
+/// re-created in another mode.
+pub(crate) fn is_adopted(member: &EtcdMemberSpec) -> bool {
+    member.kubeadm.is_some()
 }
 
 /// Whether keepers run all members. One in kubeadm's own pod follows no order.

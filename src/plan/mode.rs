@@ -12,7 +12,7 @@ use crate::{Observed, Plan, rules};
 pub struct Mode {
     /// Whether the Kubernetes API stores its data in this etcd.
     pub serves_api: bool,
-    /// Whether the spec says so. Only one EtcdCluster may.
+    /// Whether the spec has `selfHosted` or `kubeadm`, which only one EtcdCluster may.
     pub claims_datastore: bool,
     /// Whether applications get a Service, a client certificate and etcd's HTTP API.
     pub serves_applications: bool,

@@ -21,7 +21,7 @@ pub(crate) struct Mode {
 /// etcd's loopback port, which the relay has while the keeper runs the member.
 pub(crate) struct EtcdPort {
     pub(crate) address: SocketAddr,
-    /// The file that exists for that time.
+    /// The file that exists while the keeper runs the member.
     pub(crate) held: PathBuf,
 }
 

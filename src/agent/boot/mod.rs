@@ -56,12 +56,12 @@ impl BootTasks {
         if let (None, Some(pid)) = (status.max_learners, pids.first()) {
             status.max_learners = Some(pod::max_learners_of_process(&context.proc, *pid));
         }
-        status.snapshot = succeeded(snapshot, &mut messages);
+        status.snapshot = value_or_record_error(snapshot, &mut messages);
 
         if let Some(request) = &spec.drain {
             let work = drain::run(context.clone(), request.clone(), endpoint);
             let work = work.map_err(|problem| problem.message);
-            succeeded(self.drain.run(member, &request.id, work), &mut messages);
+            value_or_record_error(self.drain.run(member, &request.id, work), &mut messages);
         }
         // The journal is reported while the task runs, and also after the request was withdrawn,
         // because a signal cannot be undone.
@@ -77,7 +77,7 @@ impl BootTasks {
 
         if let Some(id) = &spec.tombstone {
             let work = tombstone::set(context.clone(), id.clone(), endpoint, spec.drain.clone());
-            let record = succeeded(self.tombstone.run(member, id, work), &mut messages);
+            let record = value_or_record_error(self.tombstone.run(member, id, work), &mut messages);
             status.tombstone_id = record.map(|record| record.id);
         }
         status.message = messages.join("; ");
@@ -90,7 +90,7 @@ impl BootTasks {
 }
 
 /// Returns the result of a task that has succeeded, or adds its failure to `messages`.
-fn succeeded<T>(outcome: Outcome<T>, messages: &mut Vec<String>) -> Option<T> {
+fn value_or_record_error<T>(outcome: Outcome<T>, messages: &mut Vec<String>) -> Option<T> {
     outcome?.map_err(|message| messages.push(message)).ok()
 }
 

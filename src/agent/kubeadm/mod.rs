@@ -236,7 +236,7 @@ impl<'a> Node<'a> {
         is_unchanged && (is_stable && self.keeper_has_etcd_process() || has_no_data)
     }
 
-    /// The state file cannot show this, because it is outdated after a power cut.
+    /// Whether a keeper's etcd is running. The state file is outdated after a power cut.
     fn keeper_has_etcd_process(&self) -> bool {
         let Ok(found) = &self.found else { return false };
         let (proc, client) = (&self.agent.args.proc, found.member.client);

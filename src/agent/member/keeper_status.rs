@@ -44,7 +44,7 @@ pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
 fn reason_and_message(state: &State) -> (String, String) {
     let is_started = state.phase == KeeperPhase::Running
         && state.reason().is_some_and(|reason| KeeperReason::OF_A_START.contains(&reason));
-    // Released keepers have no field for this, and show it only in their message.
+    // A postponed drain has no field in the state file, so it is recognized by its message.
     let is_drain_postponed = state.message.starts_with(NOT_DRAINED);
     match (is_started, is_drain_postponed) {
         (false, _) => (state.reason.clone(), state.message.clone()),

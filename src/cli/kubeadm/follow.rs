@@ -167,7 +167,7 @@ fn node_changes(before: &[AdoptedNode], now: &[AdoptedNode]) -> impl Iterator<It
         let state = NodeState::of(node);
         let is_event = match state {
             NodeState::Adopting | NodeState::Adopted | NodeState::Releasing => was != Some(state),
-            NodeState::Kubeadm => was.is_some_and(NodeState::is_operators),
+            NodeState::Kubeadm => was.is_some_and(NodeState::is_run_by_operator),
             NodeState::Outdated | NodeState::Unsupported | NodeState::Unknown => false,
         };
         is_event.then(|| format!("{}: {}", node.name, state.describe()))

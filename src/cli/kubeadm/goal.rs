@@ -63,7 +63,8 @@ impl Goal {
     }
 
     pub(super) fn stage(self, adoption: &AdoptionStatus) -> Stage {
-        let has_members = adoption.nodes.iter().any(|node| NodeState::of(node).is_operators());
+        let has_members =
+            adoption.nodes.iter().any(|node| NodeState::of(node).is_run_by_operator());
         match self {
             Self::Adopt if has_members => Stage::TakeOver,
             Self::Adopt | Self::Check => Stage::Check,
@@ -80,7 +81,7 @@ impl NodeState {
     }
 
     /// Whether the operator runs the member, or is handing it over.
-    pub(super) fn is_operators(self) -> bool {
+    pub(super) fn is_run_by_operator(self) -> bool {
         matches!(self, Self::Adopting | Self::Adopted | Self::Outdated | Self::Releasing)
     }
 

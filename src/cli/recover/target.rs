@@ -38,7 +38,8 @@ impl Target {
         let found =
             Paths::find(&self.operator_root, &self.data_root, &self.namespace, &self.cluster);
         // On a disk that was moved, the path that its node recorded leads to this machine's data.
-        if self.data_root != Path::new(DATA_ROOT) && found.kubeadm_flag().exists() {
+        let is_moved = self.node.is_some() && self.data_root != Path::new(DATA_ROOT);
+        if is_moved && found.kubeadm_flag().exists() {
             return found.with_kubeadm(&self.data_root);
         }
         found
@@ -63,16 +64,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_data_root_that_is_given_wins_over_the_one_that_an_adopted_node_recorded() {
+    fn only_a_moved_disk_is_read_elsewhere_than_its_adopted_node_recorded() {
         let root = tempfile::tempdir().unwrap();
-        let paths = |data_root: &str| {
+        let paths = |node: Option<&str>, data_root: &str| {
             let (cluster, namespace) = ("kube-etcd".into(), "kube-system".into());
             let (operator_root, data_root) = (root.path().into(), data_root.into());
-            Target { cluster, namespace, node: None, operator_root, data_root }.paths()
+            Target { cluster, namespace, node: node.map(Into::into), operator_root, data_root }
+                .paths()
         };
-        std::fs::create_dir_all(paths(DATA_ROOT).dir).unwrap();
-        std::fs::write(paths(DATA_ROOT).kubeadm_flag(), "/data/etcd").unwrap();
-        assert_eq!(paths(DATA_ROOT).data, Path::new("/data/etcd"));
-        assert_eq!(paths("/mnt/data/etcd").data, Path::new("/mnt/data/etcd"));
+        std::fs::create_dir_all(paths(None, DATA_ROOT).dir).unwrap();
+        std::fs::write(paths(None, DATA_ROOT).kubeadm_flag(), "/data/etcd").unwrap();
+        assert_eq!(paths(None, "/mnt/etcd").data, Path::new("/data/etcd"));
+        assert_eq!(paths(Some("cp2"), DATA_ROOT).data, Path::new("/data/etcd"));
+        assert_eq!(paths(Some("cp2"), "/mnt/etcd").data, Path::new("/mnt/etcd"));
     }
 }

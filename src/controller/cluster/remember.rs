@@ -29,7 +29,10 @@ pub(super) fn observation(context: &Context, view: &View, state: &mut ClusterSta
     }
 
     // The time in which this replica cannot act counts against no learner.
-    if context.lease.is_held() && !maintenance::has_alarm(view) {
+    if !context.lease.is_held() {
+        membership.learners.clear();
+        membership.unprepared.clear();
+    } else if !maintenance::has_alarm(view) {
         let (timeout, unprepared) = (args.learner_timeout, learners::unprepared(view, membership));
         track(&mut membership.learners, learners::samples(view, health), now, timeout);
         track(&mut membership.unprepared, unprepared, now, timeout);

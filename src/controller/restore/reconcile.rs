@@ -114,8 +114,9 @@ async fn advance(
 
 /// Cancels the cluster's active restore if its EtcdRestore was deleted, and returns whether it did.
 ///
-/// If the keeper has already started, the result is adopted like any recovery. Otherwise it no
-/// longer starts, because the agent withdraws the request and other members join.
+/// If the keeper has already started, the controller switches to the result, as after any recovery.
+/// Otherwise it no longer starts, because the agent withdraws the request and other members
+/// join.
 pub(crate) async fn cancel_if_deleted(context: &Context, cluster: &EtcdCluster) -> Result<bool> {
     let Some(active) = observe::recorded(cluster) else { return Ok(false) };
     let restore = observe::restore(context, &active.name).await?;

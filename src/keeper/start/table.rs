@@ -177,7 +177,7 @@ impl Decision {
 
     /// Whether another pod may run the member if the keeper does not. Foreign data may have been
     /// restored by hand, and another member may be added in the place of a removed one.
-    pub(crate) fn allows_other_pod(self) -> bool {
+    pub(crate) fn counts_as_stalled(self) -> bool {
         matches!(
             self,
             Self::Start(_)

@@ -56,7 +56,7 @@ impl Supervisor {
             return recovery::advance(keeper, &request, order, &observed).await;
         }
         tracing::debug!(facts = ?observed.facts, decision = ?observed.decision, "decided");
-        if !observed.decision.allows_other_pod() {
+        if !observed.decision.counts_as_stalled() {
             mode.note_intended_downtime();
         }
         self.act(order, &observed, &version).await

@@ -38,7 +38,7 @@ pub struct Inherited {
 
 /// Why this keeper cannot continue the previous keeper's work.
 #[derive(Debug, thiserror::Error)]
-enum TakeOverError {
+enum InheritError {
     #[error("it cannot read its own binary: {0}")]
     OwnBinary(#[source] io::Error),
     #[error("the state file records no upgrade to it ({0})")]
@@ -65,7 +65,7 @@ impl Startup {
             tracing::error!("cannot read the state file; rolling back to bin/keeper");
             roll_back(&keeper.paths);
         }
-        take_over(keeper).unwrap_or_else(|why| {
+        continue_upgrade(keeper).unwrap_or_else(|why| {
             tracing::error!(%why, "cannot take over; rolling back to bin/keeper");
             if let Some(upgrade) = &mut keeper.file.state.upgrade {
                 // The record keeps its etcd, which the old keeper has to inherit.
@@ -102,22 +102,22 @@ fn start_as_installed(keeper: &mut Keeper) -> Startup {
 }
 
 /// Acquires everything that the new keeper needs. The state only changes if that succeeds.
-fn take_over(keeper: &mut Keeper) -> Result<Startup, TakeOverError> {
-    let own = sha256(Path::new(OWN)).map_err(TakeOverError::OwnBinary)?;
+fn continue_upgrade(keeper: &mut Keeper) -> Result<Startup, InheritError> {
+    let own = sha256(Path::new(OWN)).map_err(InheritError::OwnBinary)?;
     let upgrade = keeper
         .file
         .state
         .upgrade
         .as_ref()
         .filter(|u| u.step == UpgradeStep::Started && u.to == own);
-    let Some(upgrade) = upgrade else { return Err(TakeOverError::NotRecorded(own)) };
+    let Some(upgrade) = upgrade else { return Err(InheritError::NotRecorded(own)) };
     let marker = probation::marker(&keeper.paths);
     if fs::read_to_string(&marker).is_ok_and(|marked| marked == own) {
         let _ = fs::remove_file(&marker);
-        return Err(TakeOverError::Exited);
+        return Err(InheritError::Exited);
     }
     let port = keeper.args.probe_port;
-    let listener = probes::listen(port).map_err(|error| TakeOverError::Probes(port, error))?;
+    let listener = probes::listen(port).map_err(|error| InheritError::Probes(port, error))?;
     let inherited = upgrade.etcd.as_ref().map(|etcd| inherit(keeper, etcd)).transpose()?;
     let pid = upgrade.etcd.as_ref().map(|etcd| etcd.pid);
     if let Some(upgrade) = &mut keeper.file.state.upgrade {
@@ -166,20 +166,20 @@ fn settle_unfinished(
 }
 
 /// Describes the running etcd as if this keeper had started it.
-fn inherit(keeper: &Keeper, inherited: &InheritedEtcd) -> Result<Inherited, TakeOverError> {
+fn inherit(keeper: &Keeper, inherited: &InheritedEtcd) -> Result<Inherited, InheritError> {
     let (state, uptime) = (&keeper.file.state, Duration::from_secs(inherited.ran_seconds));
     let etcd = Child::inherit(inherited.pid, &keeper.args.etcd, uptime)?;
     // This is the order that the previous keeper followed. The loop acts on any newer one.
     let mut order =
-        state.last_order.as_deref().cloned().ok_or(TakeOverError::Incomplete("desired state"))?;
+        state.last_order.as_deref().cloned().ok_or(InheritError::Incomplete("desired state"))?;
     // That order may have settings for which etcd has not been restarted yet.
     if let Some(settings) = &state.runs_with {
         order.etcd = settings.clone();
     }
     let version = state.etcd_version.as_deref().and_then(parse_version);
-    let version = version.ok_or(TakeOverError::Incomplete("etcd version"))?;
+    let version = version.ok_or(InheritError::Incomplete("etcd version"))?;
     let owner = identity::parse(&inherited.cluster_id, &inherited.member_id)
-        .ok_or(TakeOverError::Incomplete("IDs"))?;
+        .ok_or(InheritError::Incomplete("IDs"))?;
     let output = CapturedOutput::resume(&keeper.paths);
     let running = Running { etcd, order, owner, first_start: None, output, was_ready: true };
     Ok(Inherited { running, version })

@@ -94,10 +94,13 @@ impl Arguments {
     fn check_reserved_ports(&self, findings: &mut Vec<Finding>) {
         for flag in [CLIENT, METRICS, "listen-client-http-urls", "listen-peer-urls"] {
             for port in [PORTS.metrics, PORTS.client_http, PORTS.probe] {
-                let is_the_keepers_too =
+                let is_usable_metrics_listener =
                     |it: Listener| flag == METRICS && port == PORTS.metrics && !it.is_tls;
                 let address = (Ipv4Addr::LOCALHOST, port).into();
-                if self.listeners(flag).any(|it| it.includes(address) && !is_the_keepers_too(it)) {
+                if self
+                    .listeners(flag)
+                    .any(|it| it.includes(address) && !is_usable_metrics_listener(it))
+                {
                     findings.push(Finding::Port(flag, port));
                 }
             }

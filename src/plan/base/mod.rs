@@ -70,7 +70,11 @@ pub(crate) fn move_leader(from: MemberId, candidates: &[&ListedMember]) -> Plan 
 }
 
 /// Takes a step that stops a member. A leader first transfers its leadership to another voter.
-pub(crate) fn as_follower(members: &[ListedMember], member: &ListedMember, step: Step) -> Plan {
+pub(crate) fn after_moving_leader(
+    members: &[ListedMember],
+    member: &ListedMember,
+    step: Step,
+) -> Plan {
     let others = Vec::from_iter(members.iter().filter(|m| m.id != member.id && !m.is_learner));
     if leads(member) && !others.is_empty() {
         move_leader(member.id, &others)

@@ -6,7 +6,9 @@ use std::time::Duration;
 use super::findings;
 use super::preflight::{leave_to_kubeadm, long_pause, refuse, refuse_all};
 use crate::base::quorum::{may_be_down, voluntary};
-use crate::base::{as_follower, is_agent_available, is_caught_up, leads, listed, remove_none_yet};
+use crate::base::{
+    after_moving_leader, is_agent_available, is_caught_up, leads, listed, remove_none_yet,
+};
 use crate::rollout::keeper_upgrade;
 use crate::{
     AdoptionState, Backup, Goal, HoldReason, KeeperBinary, Kubeadm, KubeadmNode, ListedMember,
@@ -177,7 +179,7 @@ fn take_over(
 fn release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], target: Target<'_>) -> Plan {
     let step = Step::ReleaseMember { node: target.seat.node.clone(), restart: restart(members) };
     obstacle(o, kubeadm, members, target)
-        .unwrap_or_else(|| as_follower(members, target.member, step))
+        .unwrap_or_else(|| after_moving_leader(members, target.member, step))
 }
 
 /// One or two voters have no quorum during a restart. `long_pause` has already accepted that.

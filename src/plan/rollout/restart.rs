@@ -9,8 +9,8 @@ use etcd_operator_types::{ROLL_OUT_TIMEOUT, Timestamp};
 use super::keeper_upgrade;
 use crate::base::quorum::{is_healthy, may_be_down, voluntary};
 use crate::base::{
-    as_follower, is_agent_available, is_caught_up, leads, listed, may_be_back_soon, overrule,
-    reachability, seated,
+    after_moving_leader, is_agent_available, is_caught_up, leads, listed, may_be_back_soon,
+    overrule, reachability, seated,
 };
 use crate::membership::replace;
 use crate::{
@@ -143,7 +143,7 @@ fn restart(o: &Observed, members: &[ListedMember], seat: &Seat, member: &ListedM
         return Plan::Do(Step::EnableDowngrade);
     }
     let restart = if has_quorum { Restart::WhileQuorum } else { Restart::Overruled };
-    as_follower(members, member, roll_out(seat, restart))
+    after_moving_leader(members, member, roll_out(seat, restart))
 }
 
 /// Cancels the downgrade, but not while an older etcd may still be started. The cluster's version

@@ -107,7 +107,7 @@ pub(super) fn initial_spec(view: &View) -> Option<KubeadmSpec> {
 
 /// Whether the member's data is not the operator's to archive, because kubeadm has removed the
 /// member or runs it again.
-pub(super) fn keeps_data(spec: &EtcdMemberSpec) -> bool {
+pub(super) fn is_data_left_to_kubeadm(spec: &EtcdMemberSpec) -> bool {
     let id = spec.seat.as_ref().and_then(|seat| seat.order.member_id.as_ref());
     spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.replaces.as_ref() != id)
 }

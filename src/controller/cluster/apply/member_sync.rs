@@ -14,6 +14,7 @@ use crate::cluster::view::View;
 use crate::cluster::{desired, observe};
 use crate::context::Context;
 use crate::error::Result;
+use crate::mode::is_adopted;
 use crate::objects::members;
 use crate::state::Membership;
 
@@ -129,9 +130,10 @@ pub(super) fn seat_listed(view: &View, spec: &mut EtcdMemberSpec, listed: Match,
 }
 
 fn raise_sequence(view: &View, spec: &mut EtcdMemberSpec, sequence: i64) {
+    let may_rename = view.mode.names_members && !is_adopted(spec);
     let Some(seat) = &mut spec.seat else { return };
     seat.order.sequence = sequence;
-    if seat.order.run == RunSpec::Wait && view.mode.names_members {
+    if seat.order.run == RunSpec::Wait && may_rename {
         spec.generation = spec.generation.max(sequence);
         seat.order.member_name = format!("{}-{}", spec.node_name, spec.generation);
     }

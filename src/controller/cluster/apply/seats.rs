@@ -110,7 +110,7 @@ pub(super) async fn release(context: &Context, member: &EtcdMember, lineage: i64
     let lineage = lineage.max(member.known_order().lineage);
     let edit = |spec: &mut EtcdMemberSpec| {
         (spec.role, spec.lineage) = (Role::Candidate, lineage);
-        let is_ours = !kubeadm::keeps_data(spec);
+        let is_ours = !kubeadm::is_data_left_to_kubeadm(spec);
         let Some(seat) = &mut spec.seat else { return };
         seat.order.archive = (is_ours && seat.order.member_id.is_some()).then(|| archive.clone());
         seat.order.sequence += 1;

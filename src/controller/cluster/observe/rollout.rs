@@ -12,6 +12,7 @@ use etcd_operator_types::{EtcdVersion, KeeperPhase, MinorVersion, Timestamp};
 
 use crate::cluster::view::View;
 use crate::cluster::{desired, validate};
+use crate::mode::is_adopted;
 use crate::objects::{MemberExt as _, Request};
 use crate::state::{Lifecycle, Listed};
 
@@ -73,7 +74,7 @@ pub(crate) fn pod_report(view: &View, member: &EtcdMember) -> Option<PodReport<P
 }
 
 fn owned_seat<'a>(view: &View, member: &'a EtcdMember) -> Option<&'a Seat> {
-    member.spec.seat.as_ref().filter(|_| view.mode.owns_pod)
+    member.spec.seat.as_ref().filter(|_| view.mode.owns_pod && !is_adopted(&member.spec))
 }
 
 pub(super) fn pod_runs_with(view: &View, member: &EtcdMember) -> RunsWith {
