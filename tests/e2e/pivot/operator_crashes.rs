@@ -102,7 +102,9 @@ fn with_crashes(
 fn in_a_pivot_in_scaling_and_in_a_replacement() {
     let fixture = Fixture::with_crashing_operator();
     let planned = crashes(&CONTROLLER, &AGENT);
-    assert_clean(&with_crashes(&fixture, Some(3), &planned, &[], || fixture.pivot(3)));
+    // Each crash costs a restart of the pod or a change of the Lease, about 12 s.
+    let pivot = || drop(fixture.succeed(fixture.pivot_command(3).arg("--timeout=1200")));
+    assert_clean(&with_crashes(&fixture, Some(3), &planned, &[], pivot));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     fixture.wait_for("Ready", LIMIT);
 
