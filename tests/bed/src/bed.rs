@@ -210,6 +210,10 @@ impl Bed {
     pub fn wait_api(&self) -> Result<Duration> {
         let started = Instant::now();
         wait_for("the API", API_LIMIT, &self.hint(), || {
+            // Starting kubectl ten times a second would take a core from the API servers' start.
+            if crate::lb::ready_servers().is_ok_and(|servers| servers.is_empty()) {
+                return Err("no API server is ready".to_owned());
+            }
             self.kubectl(&["get", "--raw=/readyz", "--request-timeout=3s"])
                 .map_err(|e| e.to_string())
         })?;

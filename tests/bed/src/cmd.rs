@@ -195,6 +195,7 @@ pub fn wait_for<T>(
     let mut last_report = Instant::now();
     loop {
         check_interrupt()?;
+        let probed = Instant::now();
         let last = match probe() {
             Ok(value) => return Ok(value),
             Err(last) => last,
@@ -213,6 +214,8 @@ pub fn wait_for<T>(
             let short: String = last.lines().last().unwrap_or_default().chars().take(160).collect();
             progress(format!("  waiting for {what}: {short}"));
         }
-        std::thread::sleep(Duration::from_millis(100));
+        // A probe that starts a program competes with the bed for CPU.
+        let pause = probed.elapsed() * 3;
+        std::thread::sleep(pause.clamp(Duration::from_millis(100), Duration::from_secs(1)));
     }
 }
