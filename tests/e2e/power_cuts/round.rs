@@ -15,6 +15,8 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::{Fixture, KillOnDrop};
 
 const POLL: Duration = Duration::from_millis(10);
+/// Two cuts in a row may each hit a learner's first start. The operator then backs off for 15 min.
+const STUCK: Duration = Duration::from_secs(1200);
 /// The longest time from a change of a file to the cut, in milliseconds.
 const LONGEST_DELAY: u64 = 300;
 /// A restore raises the revision by more than this, and a round's writes by much less.
@@ -83,7 +85,7 @@ impl<'a> Round<'a> {
         let (started, mut changes) = (Instant::now(), 0);
         let (mut running, mut stamps) = (None, files::stamps(self.fixture));
         while let Some(command) = commands.first_mut().filter(|_| changes < moment) {
-            assert!(started.elapsed() < LIMIT, "{command:?} is stuck; {}", self.fixture.explain());
+            assert!(started.elapsed() < STUCK, "{command:?} is stuck; {}", self.fixture.explain());
             let child = running.get_or_insert_with(|| KillOnDrop(command.spawn().unwrap()));
             if let Some(status) = child.0.try_wait().unwrap() {
                 running = None;
