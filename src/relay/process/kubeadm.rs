@@ -51,10 +51,7 @@ pub(super) async fn accept(
         }
         match &listener {
             Some(listener) => match timeout(POLL, listener.accept()).await {
-                Ok(Ok((tcp, _))) => {
-                    connections.spawn(Arc::clone(server).connection(tcp, close.clone()));
-                    while connections.try_join_next().is_some() {}
-                }
+                Ok(Ok((tcp, _))) => server.admit(tcp, &close, connections),
                 Ok(Err(_)) => sleep(POLL).await,
                 Err(_) => {}
             },

@@ -129,15 +129,12 @@ async fn accept(listener: &TcpListener, server: &Arc<Server>, connections: &mut 
     let never = CancellationToken::new();
     loop {
         match listener.accept().await {
-            Ok((tcp, _)) => {
-                drop(connections.spawn(Arc::clone(server).connection(tcp, never.clone())))
-            }
+            Ok((tcp, _)) => server.admit(tcp, &never, connections),
             Err(error) => {
                 tracing::error!(%error, "cannot accept a connection");
                 sleep(ACCEPT_PAUSE).await;
             }
         }
-        while connections.try_join_next().is_some() {}
     }
 }
 

@@ -18,6 +18,7 @@ use h2::RecvStream;
 use h2::server::SendResponse;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -96,11 +97,22 @@ impl Server {
         }
     }
 
-    /// Serves one connection until the client closes it, or `close` is cancelled.
-    pub(crate) async fn connection(self: Arc<Self>, tcp: TcpStream, close: CancellationToken) {
-        if !self.upstream.clients.has_room_for(&tcp) {
-            return;
+    /// Serves a new connection in a task of `connections`. One that there is no room for is closed
+    /// before the next is accepted, so that a burst cannot use up the reserved file descriptors.
+    pub(crate) fn admit(
+        self: &Arc<Self>,
+        tcp: TcpStream,
+        close: &CancellationToken,
+        connections: &mut JoinSet<()>,
+    ) {
+        while connections.try_join_next().is_some() {}
+        if self.upstream.clients.has_room_for(&tcp) {
+            connections.spawn(Arc::clone(self).connection(tcp, close.clone()));
         }
+    }
+
+    /// Serves one connection until the client closes it, or `close` is cancelled.
+    async fn connection(self: Arc<Self>, tcp: TcpStream, close: CancellationToken) {
         let _ = tcp.set_nodelay(true);
         let is_api_servers_port = self.upstream.mode.is_api_servers_port(tcp.local_addr().ok());
         let acceptor = self.upstream.tls.borrow().acceptor.clone();
