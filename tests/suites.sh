@@ -163,6 +163,8 @@ integration_tests() {
     command -v npm > /dev/null || tests/packages.sh nodejs npm
     tests/tools.sh etcd-3.5 > /dev/null
     tests/tools.sh etcd-3.7 > /dev/null
+    tests/tools.sh etcd-debian > /dev/null
+    tests/packages.sh strace
     suite integration "$1" --profile integration --status-level slow
 }
 
@@ -184,7 +186,7 @@ on_beds() {
     needs 'kubeadm::.*1_33' tests/tools.sh etcd-3.5
     needs kubeadm:: tests/tools.sh etcd-3.7
     needs inputs::metrics tests/tools.sh prometheus
-    needs slow_members tests/packages.sh strace
+    needs 'slow_members\|slow_disk' tests/packages.sh strace
     has_beds=1
     "$BED" prepare-lanes
     export "$runner=tests/lane.sh"

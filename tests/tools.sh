@@ -3,7 +3,7 @@
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
 # usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
-#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|s3|helm|nextest|deny|mutants|prometheus
+#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|helm|nextest|deny|mutants|prometheus
 #        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default) or 4129e36
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -83,6 +83,7 @@ case ${1:-} in
     nextest) prebuilt_or nextest-0.9.132 cargo-nextest=0.9.132 from_cargo cargo-nextest@0.9.132 ;;
     deny) prebuilt_or deny-0.19.0 cargo-deny=0.19.0 from_cargo cargo-deny@0.19.0 ;;
     mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
+    etcd-debian) once etcd-debian from_debian etcd-server ;;
     prometheus) once prometheus from_debian prometheus ;;
     release) release "${2:-90f1caf}" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;

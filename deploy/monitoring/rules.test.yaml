@@ -35,6 +35,7 @@ tests:
       - {alertname: EtcdNoFailureTolerance, eval_time: 110m}
       - {alertname: EtcdMemberUnhealthy, eval_time: 110m}
       - {alertname: EtcdMemberLags, eval_time: 110m}
+      - {alertname: EtcdSlowDisk, eval_time: 110m}
       - {alertname: EtcdRefusesWrites, eval_time: 110m}
       - {alertname: EtcdDatabaseLarge, eval_time: 110m}
       - {alertname: EtcdDatabaseFragmented, eval_time: 110m}
@@ -69,6 +70,8 @@ tests:
       - {series: 'etcd_operator_leftover_data_bytes{cluster="c",etcd_cluster="c",node="cp1",instance="a"}', values: '42949672960x240'}
       - {series: 'etcd_operator_member_healthy{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",role="voter",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_member_lag_entries{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '6000x240'}
+      - {series: 'etcd_operator_slow_sync_seconds{cluster="c",etcd_cluster="c",node="cp1",instance="a"}', values: '0.2x240'}
+      - {series: 'etcd_operator_top_consumer_bytes{cluster="c",etcd_cluster="c",resource="secrets",in_namespace="ci",instance="a"}', values: '5368709120x240'}
       - {series: 'etcd_operator_member_db_size_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '7516192768x240'}
       - {series: 'etcd_operator_member_db_in_use_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '2147483648x240'}
       - {series: 'etcd_operator_member_db_quota_bytes{cluster="c",etcd_cluster="c",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
@@ -101,12 +104,15 @@ tests:
       - alertname: EtcdMemberLags
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: member cp1-1 on cp1 lags 6000 entries behind"}}]
+      - alertname: EtcdSlowDisk
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, node: cp1, instance: a}, exp_annotations: {summary: "c: the disk of cp1 takes 200ms for a sync"}}]
       - alertname: EtcdRefusesWrites
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: critical, etcd_cluster: c, alarm: NOSPACE}, exp_annotations: {summary: "c: etcd is rejecting writes (alarm NOSPACE)"}}]
       - alertname: EtcdDatabaseLarge
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 is at 87.5% of its quota"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: the database of cp1-1 is at 87.5% of its quota; the top consumer is secrets in namespace ci (5GiB)"}}]
       - alertname: EtcdDatabaseFragmented
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, member: cp1-1, node: cp1, instance: a}, exp_annotations: {summary: "c: only 28.57% of the large database of cp1-1 is in use, and it has not been defragmented"}}]

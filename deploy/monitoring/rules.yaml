@@ -49,6 +49,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.etcd_cluster }}: member {{ $labels.member }} on {{ $labels.node }} lags {{ $value }} entries behind"
+      - alert: EtcdSlowDisk
+        expr: max without (cluster) (etcd_operator_slow_sync_seconds)
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: the disk of {{ $labels.node }} takes {{ $value | humanizeDuration }} for a sync"
       - alert: EtcdRefusesWrites
         # Every replica reports alarms, because none can hold the Lease while the API's own etcd rejects writes.
         expr: max by (etcd_cluster, alarm) (etcd_operator_alarm) == 1
@@ -61,7 +67,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.etcd_cluster }}: the database of {{ $labels.member }} is at {{ $value | humanizePercentage }} of its quota"
+          summary: "{{ $labels.etcd_cluster }}: the database of {{ $labels.member }} is at {{ $value | humanizePercentage }} of its quota{{ with printf \"etcd_operator_top_consumer_bytes{etcd_cluster='%s'}\" $labels.etcd_cluster | query }}{{ with first . }}; the top consumer is {{ .Labels.resource }}{{ with .Labels.in_namespace }} in namespace {{ . }}{{ end }} ({{ .Value | humanize1024 }}B){{ end }}{{ end }}"
       - alert: EtcdDatabaseFragmented
         # The operator normally defragments once 45 % of the pages are unused.
         expr: max without (cluster) (etcd_operator_member_db_in_use_bytes / etcd_operator_member_db_size_bytes < 0.5 and etcd_operator_member_db_size_bytes / etcd_operator_member_db_quota_bytes > 0.5)

@@ -38,6 +38,7 @@ pub use args::AgentArgs;
 pub use error::AgentError;
 pub use kubeadm::rehearsal::{RehearsalArgs, rehearse};
 pub use problem::{Problem, ProblemReason};
+pub use reconcile::member_database;
 pub use tasks::backup_owner::{WrongBackup, has_cluster};
 pub use validate::validate;
 

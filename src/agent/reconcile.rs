@@ -2,6 +2,7 @@
 //! there as the status. The steps are independent: a failure is reported, and the others still run.
 
 mod api_servers;
+mod monitor;
 mod node_files;
 
 use std::net::SocketAddr;
@@ -16,6 +17,8 @@ use kube::ResourceExt as _;
 use tokio::sync::Notify;
 
 use self::api_servers::ApiServerTracker;
+use self::monitor::Monitor;
+pub use self::monitor::member_database;
 use self::node_files::Scan;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
@@ -46,6 +49,7 @@ pub(crate) struct Reconciler {
     /// The result of the last reconcile of a valid spec.
     last_status: Arc<EtcdMemberStatus>,
     api_servers: ApiServerTracker,
+    monitor: Monitor,
     tasks: Tasks,
     boot_tasks: BootTasks,
     kubeadm_tasks: kubeadm::Tasks,
@@ -59,6 +63,7 @@ impl Reconciler {
             nonce: None,
             last_status: Arc::default(),
             api_servers: ApiServerTracker::default(),
+            monitor: Monitor::default(),
             tasks: Tasks::default(),
             boot_tasks: BootTasks::default(),
             kubeadm_tasks: kubeadm::Tasks::default(),
@@ -109,6 +114,7 @@ impl Reconciler {
             status.direct_clients.clone_from(&self.last_status.direct_clients);
         }
         report.problems.extend(count_connections(&self.agent.args, member, status).err());
+        self.monitor.observe(&context, previous, status);
         self.run_tasks(&context, &mut report);
         self.last_status = Arc::new(report.status.clone());
         report

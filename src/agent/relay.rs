@@ -198,6 +198,7 @@ impl<'a> Relay<'a> {
             cluster_id: Some(spec.cluster_id.clone()),
             lineage: u64::try_from(spec.lineage).unwrap_or_default(),
             endpoints: spec.endpoints.clone(),
+            avoid: spec.avoid.clone(),
             kubeadm: overrides.map(|overrides| overrides.takeover.clone()),
             tls: overrides.map_or(installed.tls, |overrides| overrides.tls.clone()),
             ..installed

@@ -9,7 +9,8 @@ use strum::{Display, EnumString, IntoStaticStr, VariantArray};
 #[serde(rename_all = "camelCase")]
 pub struct Condition {
     /// Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete,
-    /// Ready, KeepersCurrent, MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
+    /// Ready, KeepersCurrent, MembersReconciled, DisksFast and FieldIgnored; an EtcdBackup has
+    /// Succeeded.
     #[serde(rename = "type")]
     pub type_: String,
     /// Status of the condition: True, False or Unknown.
@@ -49,6 +50,8 @@ pub enum ConditionType {
     KeepersCurrent,
     /// The adopted members run what kubeadm's manifests say.
     ManifestsApplied,
+    /// No member has a slow disk.
+    DisksFast,
     /// The last run of an EtcdBackup produced a backup.
     Succeeded,
 }
@@ -81,6 +84,8 @@ pub enum ConditionReason {
     RolloutPending,
     /// An agent or a keeper cannot apply its desired state.
     NodeProblem,
+    /// Some members take long to sync their log.
+    SlowDisk,
     /// The spec has fields that have no effect.
     FieldIgnored,
     /// The object is not in the operator's namespace.

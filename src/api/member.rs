@@ -21,7 +21,8 @@ pub use preflight::{Check, PreflightSpec, PreflightStatus};
 pub use seat::{OrderSpec, Pod, RestartSpec, RollOut, Seat, Settings};
 pub use spec::{Certificates, ENTRIES, EtcdMember, EtcdMemberSpec, Role, boot_name, lists_url};
 pub use status::{
-    ApiServerStatus, ClientCount, Csr, DataSize, EtcdMemberStatus, OwnCount, PodStatus, ProofStatus,
+    ApiServerStatus, CertificatesInUse, ClientCount, Csr, DataSize, EtcdMemberStatus, OwnCount,
+    PodStatus, ProofStatus, TopConsumer,
 };
 
 pub use crate::serde_helpers::is_zero;

@@ -20,6 +20,10 @@ pub struct RelaySpec {
     pub lineage: i64,
     /// Client URLs at which there is a member, or may be one later.
     pub endpoints: Vec<String>,
+    /// IDs of the members with a slow disk, in hexadecimal. The relay uses one of them only if it
+    /// reaches no other.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoid: Vec<String>,
     /// SHA-256 (hexadecimal) of the binary to which the relay is to upgrade in place.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub binary: Option<String>,

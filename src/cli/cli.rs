@@ -12,6 +12,7 @@ use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
 
 use crate::completion::{self, CompletionFlags};
 use crate::crds::CrdsFlags;
+use crate::doctor::DoctorArgs;
 use crate::flags::{
     AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags, RehearsalFlags,
 };
@@ -59,7 +60,9 @@ pub fn run() -> ExitCode {
 /// What to run.
 #[derive(Subcommand)]
 pub enum Command {
-    // These four take their help text from their arguments' types.
+    // These five take their help text from their arguments' types.
+    #[allow(missing_docs)]
+    Doctor(Box<DoctorArgs>),
     #[allow(missing_docs)]
     Install(Box<InstallArgs>),
     #[allow(missing_docs)]
@@ -102,7 +105,7 @@ pub enum Command {
     Pivot(PivotArgs),
     /// Manage this node's relay, the proxy between its API server and etcd.
     Relay(RelayArgs),
-    /// Save, list, verify and restore snapshots, without the Kubernetes API.
+    /// Save, list, verify, analyze and restore snapshots, without the Kubernetes API.
     Snapshot(SnapshotArgs),
     /// Inspect and recover a cluster from one of its nodes while the Kubernetes API is down.
     Recover(RecoverArgs),
@@ -134,11 +137,15 @@ impl Command {
             }
             Self::Rehearse(flags) => with_log(|| block_on(agent::rehearse(flags.into()))),
             Self::Controller(flags) => with_log(|| block_on(controller::run(flags.into()))),
-            Self::Agent(flags) => with_log(|| block_on(agent::run(flags.into()))),
+            Self::Agent(mut flags) => match flags.print_usage.take() {
+                Some(cluster) => crate::usage::print_of_member(&flags.into(), &cluster),
+                None => with_log(|| block_on(agent::run(flags.into()))),
+            },
             Self::Guard => block_on::<std::convert::Infallible>(async {
                 process::shutdown_signal().await;
                 Ok(())
             }),
+            Self::Doctor(args) => crate::doctor::main(*args),
             Self::Install(args) => crate::install::main(&args),
             Self::Uninstall(args) => crate::install::uninstall::main(&args),
             Self::Adopt(args) => adopt::main(&args),

@@ -256,6 +256,9 @@ pub struct AgentFlags {
         value_name = "PERCENT"
     )]
     backup_reserve: u64,
+    /// Print what fills this node's database of that cluster, and exit. `kubectl etcd usage` runs it.
+    #[arg(long, value_name = "CLUSTER", hide = true)]
+    pub(crate) print_usage: Option<String>,
 }
 
 impl From<AgentFlags> for AgentArgs {

@@ -4,6 +4,7 @@
 pub mod cli;
 pub mod completion;
 pub mod crds;
+pub mod doctor;
 pub mod flags;
 pub mod install;
 pub mod kubeadm;
@@ -17,3 +18,4 @@ pub mod recover;
 pub mod relay;
 mod runtime;
 pub mod snapshot;
+mod usage;

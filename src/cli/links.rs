@@ -2,6 +2,8 @@
 
 /// The kubectl plugin, and the permissions it needs.
 pub(crate) const KUBECTL_PLUGIN: &str = "docs/reference/kubectl-plugin.md";
+/// The findings of `doctor`, and the procedures for an etcd that the operator does not run.
+pub(crate) const DOCTOR: &str = "docs/doctor.md";
 /// Backups and their schedules.
 pub(crate) const BACKUP: &str = "docs/backup.md";
 /// Restores through the Kubernetes API.

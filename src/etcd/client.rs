@@ -9,17 +9,20 @@ mod transport;
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_client::{Channel as AnyChannel, Client};
+use etcd_client::{Channel as AnyChannel, Client, ConnectOptions};
 use etcd_operator_tls::TlsError;
 use rustls::ClientConfig;
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 
-use self::transport::Transport;
+pub(crate) use self::transport::Transport;
 use crate::error::{ErrorKind, EtcdError, classify};
+pub use crate::member::Member;
+use crate::rpc::{self, AuthenticateRequest, AuthenticateResponse};
 
 pub use kv::HeldWatch;
 pub use maintenance::{HashKv, Snapshot};
-pub use membership::{Member, Members};
+pub use membership::Members;
 pub use status::MemberStatus;
 
 /// The default timeout of a call. etcd abandons a proposal after 7 s (5 s plus two election
@@ -61,6 +64,8 @@ pub struct EtcdClient {
     endpoint: String,
     channel: Channel,
     client: Client,
+    /// For the calls that do not go through `client`, if a user has logged in.
+    token: Option<AsciiMetadataValue>,
 }
 
 impl EtcdClient {
@@ -86,17 +91,35 @@ impl EtcdClient {
         tls: Option<ClientConfig>,
     ) -> Result<Self, EtcdError> {
         let config = |why: String| EtcdError::Config { endpoint: endpoint.to_owned(), why };
-        let transport = Transport::new(endpoint, tls).map_err(|why| config(why.into()))?;
+        let transport = Transport::new(endpoint, tls, b"h2").map_err(|why| config(why.into()))?;
         // The transport ignores this URL. With https in it, tonic would add its own TLS.
         let channel = Endpoint::from_static("http://etcd")
             .origin(transport.origin.clone())
             .http2_keep_alive_interval(Duration::from_secs(5))
             .keep_alive_timeout(Duration::from_secs(5))
-            .connect_with_connector_lazy(tower::service_fn(move |_| transport.clone().connect()));
+            .connect_with_connector_lazy(tower::service_fn(move |_| {
+                let transport = transport.clone();
+                async { transport.connect().await.map(|(stream, _)| stream) }
+            }));
         let client = Client::from_channel(AnyChannel::Tonic(channel.clone()), None)
             .await
             .map_err(|e| config(e.to_string()))?;
-        Ok(Self { endpoint: endpoint.to_owned(), channel, client })
+        Ok(Self { endpoint: endpoint.to_owned(), channel, client, token: None })
+    }
+
+    /// Logs in as a user of etcd's own authentication.
+    ///
+    /// # Errors
+    /// When the password is wrong, or there is no quorum.
+    pub async fn log_in(self, name: &str, password: &str) -> Result<Self, EtcdError> {
+        let request = AuthenticateRequest { name: name.into(), password: password.into() };
+        let call =
+            rpc::unary(self.channel.clone(), "/etcdserverpb.Auth/Authenticate", request, None);
+        let response: AuthenticateResponse = self.call("Authenticate", CALL_TIMEOUT, call).await?;
+        let options = Some(ConnectOptions::new().with_user(name, password));
+        let client = Client::from_channel(AnyChannel::Tonic(self.channel.clone()), options);
+        let client = self.call("Authenticate", CALL_TIMEOUT, client).await?;
+        Ok(Self { client, token: response.token.parse().ok(), ..self })
     }
 
     /// The endpoint's URL.

@@ -5,6 +5,8 @@
 //! until the next meta page is written, so etcd may run during a read. The bucket `key` has one
 //! record for each revision, in order.
 
+mod scan;
+
 use std::collections::HashSet;
 use std::fs::File;
 use std::hash::{BuildHasher as _, DefaultHasher, Hash as _, Hasher as _, RandomState};
@@ -15,6 +17,9 @@ use std::path::Path;
 use etcd_operator_types::MinorVersion;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+
+pub(crate) use self::scan::Record;
+use crate::member::Member;
 
 /// The bucket in which `mvcc` stores the revisions.
 const KEY_BUCKET: &[u8] = b"key";
@@ -89,6 +94,8 @@ struct Meta {
     page_size: u64,
     /// The page of the root bucket, which holds the other buckets.
     root: u64,
+    /// The first page of the free list, or all ones if none is stored.
+    free_list: u64,
     /// The high-water mark: the number of pages in use.
     end: u64,
     transaction: u64,
@@ -156,6 +163,23 @@ impl Db {
         Ok(both.into_iter().flatten().filter_map(minor).max())
     }
 
+    /// The members as this database knows them.
+    ///
+    /// # Errors
+    /// When a page is damaged.
+    pub fn members(&mut self) -> Result<Vec<Member>, DbError> {
+        self.read_consistently(|db| {
+            let mut members = Vec::new();
+            if let Some(page) = db.bucket(b"members")? {
+                db.walk(&page, MAX_DEPTH, &mut |_, json| {
+                    members.extend(Member::from_stored(json));
+                    false
+                })?;
+            }
+            Ok(members)
+        })
+    }
+
     /// The value of a key in a bucket.
     fn value(&self, bucket: &[u8], wanted: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
         let Some(page) = self.bucket(bucket)? else { return Ok(None) };
@@ -174,15 +198,16 @@ impl Db {
         &mut self,
         read: impl Fn(&Self) -> Result<T, DbError>,
     ) -> Result<T, DbError> {
-        for _ in 0..ATTEMPTS {
-            let found = read(self);
-            let now = meta(&self.file)?;
-            if now == self.meta {
-                return found;
-            }
-            self.meta = now;
-        }
-        Err(DbError::Busy)
+        (0..ATTEMPTS).find_map(|_| self.read_once(&read).transpose()).unwrap_or(Err(DbError::Busy))
+    }
+
+    /// The result of `read`, or `None` if a transaction was committed during it.
+    fn read_once<T>(
+        &mut self,
+        read: impl FnOnce(&Self) -> Result<T, DbError>,
+    ) -> Result<Option<T>, DbError> {
+        let (found, now) = (read(self), meta(&self.file)?);
+        if std::mem::replace(&mut self.meta, now) == now { found.map(Some) } else { Ok(None) }
     }
 
     fn find_newest(&self, is_wanted: &dyn Fn(&[u8]) -> bool) -> Result<Option<Vec<u8>>, DbError> {
@@ -266,16 +291,8 @@ impl Db {
                     return Ok(true);
                 }
             } else if flags == LEAF {
-                let part = |at: usize| {
-                    u32_at(page, element + at)
-                        .and_then(|n| usize::try_from(n).ok())
-                        .ok_or_else(damaged)
-                };
-                let (key, key_size, size) = (element + part(4)?, part(8)?, part(12)?);
-                let value = key + key_size;
-                let bytes =
-                    |from: usize, size: usize| page.get(from..from + size).ok_or_else(damaged);
-                if visit(bytes(key, key_size)?, bytes(value, size)?) {
+                let (name, value) = leaf_element(page, element).ok_or_else(damaged)?;
+                if visit(name, value) {
                     return Ok(true);
                 }
             } else {
@@ -305,6 +322,14 @@ impl Db {
     }
 }
 
+/// The name and the value of a leaf's element.
+fn leaf_element(page: &[u8], element: usize) -> Option<(&[u8], &[u8])> {
+    let part = |at| usize::try_from(u32_at(page, element + at)?).ok();
+    let name = element + part(4)?;
+    let value = name + part(8)?;
+    Some((page.get(name..value)?, page.get(value..value + part(12)?)?))
+}
+
 /// Reads the newer valid meta page. The offset of the second one depends on the page size.
 fn meta(file: &File) -> Result<Meta, DbError> {
     let mut head = vec![0; 128 << 10];
@@ -324,9 +349,11 @@ fn meta(file: &File) -> Result<Meta, DbError> {
         });
         // The fields are: magic, version, page size, flags, root (16 bytes), free list, high-water
         // mark, transaction and checksum.
-        (u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum).then_some(Meta {
+        let is_valid = u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum;
+        (is_valid && u32_at(meta, 8)? > 0).then_some(Meta {
             page_size: u64::from(u32_at(meta, 8)?),
             root: u64_at(meta, 16)?,
+            free_list: u64_at(meta, 32)?,
             end: u64_at(meta, 40)?,
             transaction: u64_at(meta, 48)?,
         })

@@ -1,8 +1,9 @@
-//! `etcdserverpb.Cluster/MemberList` with the `linearizable` field, which etcd-client omits. The
-//! field numbers are from etcd's `rpc.proto`.
+//! `etcdserverpb.Cluster/MemberList` with the `linearizable` field, which etcd-client omits, and
+//! `Authenticate`, whose token it keeps to itself. The field numbers are from etcd's `rpc.proto`.
 
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 
+use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -23,15 +24,19 @@ pub struct Header {
     pub raft_term: u64,
 }
 
-#[derive(Clone, PartialEq, Eq, prost::Message)]
+/// The database stores the same fields as JSON.
+#[derive(Clone, PartialEq, Eq, prost::Message, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
 pub struct Member {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(string, tag = "2")]
     pub name: String,
     #[prost(string, repeated, tag = "3")]
+    #[serde(rename = "peerURLs")]
     pub peer_urls: Vec<String>,
     #[prost(string, repeated, tag = "4")]
+    #[serde(rename = "clientURLs")]
     pub client_urls: Vec<String>,
     #[prost(bool, tag = "5")]
     pub is_learner: bool,
@@ -45,11 +50,33 @@ pub struct MemberListResponse {
     pub members: Vec<Member>,
 }
 
-pub(crate) async fn member_list(channel: Channel) -> Result<MemberListResponse, tonic::Status> {
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct AuthenticateRequest {
+    #[prost(string, tag = "1")]
+    pub(crate) name: String,
+    #[prost(string, tag = "2")]
+    pub(crate) password: String,
+}
+
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub(crate) struct AuthenticateResponse {
+    #[prost(string, tag = "2")]
+    pub(crate) token: String,
+}
+
+pub(crate) async fn unary<R: prost::Message + Default + 'static>(
+    channel: Channel,
+    path: &'static str,
+    request: impl prost::Message + 'static,
+    token: Option<AsciiMetadataValue>,
+) -> Result<R, tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
     grpc.ready().await.map_err(|e| tonic::Status::from_error(Box::new(e)))?;
-    let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Cluster/MemberList");
-    let codec = tonic_prost::ProstCodec::<MemberListRequest, MemberListResponse>::default();
-    let request = tonic::Request::new(MemberListRequest { linearizable: true });
+    let mut request = tonic::Request::new(request);
+    if let Some(token) = token {
+        request.metadata_mut().insert("token", token);
+    }
+    let path = http::uri::PathAndQuery::from_static(path);
+    let codec = tonic_prost::ProstCodec::default();
     grpc.unary(request, path, codec).await.map(tonic::Response::into_inner)
 }

@@ -41,6 +41,10 @@ pub struct Status {
     /// The open HTTP/2 connections of the API server's port. On a kubeadm node that is etcd's
     /// loopback port, and otherwise the relay's own.
     pub connections: u64,
+    /// When the certificate with which the API server has opened those connections expires, in
+    /// seconds since 1970.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_certificate_expires_at: Option<i64>,
     /// Why a client was last refused, as in a failed TLS handshake. Empty while an API server is
     /// served.
     #[serde(skip_serializing_if = "String::is_empty")]

@@ -26,11 +26,29 @@ pub fn is_due(cert: &str, now: Timestamp) -> bool {
     now < valid.start || now >= valid.start + (valid.end - valid.start) / 3 * 2
 }
 
-/// When a member's certificates expire, by usage. Those that cannot be parsed are left out.
-///
-/// A renewed certificate counts only once the node reports that it has installed it.
+/// When the certificates of a node's member and API server expire, by usage. The CA is the one that
+/// etcd has loaded, if that expires first.
 #[must_use]
 pub fn expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
+    let in_use = member.status.as_ref().map(|it| it.certificates_in_use).unwrap_or_default();
+    let mut all = installed_expiries(member);
+    for (usage, seconds) in [
+        ("ca", in_use.ca_expires_at),
+        ("apiserver", in_use.api_server_expires_at),
+        ("apiserver-etcd-client", in_use.etcd_client_expires_at),
+    ] {
+        let Some(expiry) = seconds.map(Timestamp::from_seconds) else { continue };
+        match all.iter_mut().find(|it| it.0 == usage) {
+            Some(installed) => installed.1 = installed.1.min(expiry),
+            None => all.push((usage, expiry)),
+        }
+    }
+    all
+}
+
+/// A renewed certificate counts only once the node reports that it has installed it. Those that
+/// cannot be parsed are left out.
+fn installed_expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
     let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else {
         // kubeadm's certificates are only on the node.
         let status = member.status.as_ref().filter(|status| status.kubeadm.is_some());

@@ -11,6 +11,7 @@
 pub mod admission;
 pub mod backup;
 mod base;
+pub mod diagnosis;
 pub mod kubeadm;
 pub mod lifecycle;
 pub mod maintenance;

@@ -91,6 +91,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         learners_at_once: 1,
         alarmed: Vec::new(),
         stores: crate::Stores::NotCompared,
+        leader_moved_at: None,
         space: crate::Space::default(),
     }
 }
@@ -216,6 +217,7 @@ fn seat(n: usize) -> Seat {
 fn boot(health: EtcdHealth) -> ListedMember {
     ListedMember {
         id: BOOT,
+        is_slow: false,
         name: "boot".into(),
         peer_urls: vec!["https://10.0.0.1:12380".into()],
         is_learner: false,
@@ -255,6 +257,7 @@ fn list(o: &mut Observed, n: usize, how: As) {
     (seat.ordered, seat.keeper) = (Some(id(n)), KeeperView::Running);
     let member = ListedMember {
         id: id(n),
+        is_slow: false,
         name: format!("cp{n}-1"),
         peer_urls: vec![url(n)],
         is_learner: how.learner,
@@ -278,6 +281,7 @@ fn member(o: &mut Observed, n: usize) -> &mut ListedMember {
 fn foreign_member(o: &mut Observed) {
     members(o).push(ListedMember {
         id: MemberId(0x66),
+        is_slow: false,
         name: "stranger".into(),
         peer_urls: vec!["https://10.9.9.9:2380".into()],
         is_learner: false,

@@ -1,6 +1,6 @@
 //! What the worker has seen of its clients: whether an API server is served, and who was refused.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsRawFd as _;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
@@ -19,16 +19,32 @@ use crate::status::Status;
 const RESERVED_FILES: u64 = 128;
 /// How many fingerprints are kept, which limits the size of the status.
 const MAX_CERTIFICATES: usize = 256;
+/// An API server has a connection for each resource, and a tool has fewer than this.
+const API_SERVER_CONNECTIONS: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     /// The connections of the API server's port, and their watches that etcd has created.
-    pub(crate) connections: Count,
+    connections: Mutex<ByExpiry>,
     pub(crate) watches: Count,
     /// Whether etcd has acknowledged a transaction from that port.
     has_written: AtomicBool,
     refused: Mutex<String>,
     certificates: Mutex<Certificates>,
+}
+
+/// Numbers of connections, by the expiry of their client's certificate.
+type ByExpiry = BTreeMap<Option<i64>, u64>;
+
+/// A connection that is counted until it is dropped.
+pub(crate) struct Connection<'a>(&'a Clients, Option<i64>);
+
+impl Drop for Connection<'_> {
+    fn drop(&mut self) {
+        let mut all = lock(&self.0.connections);
+        all.entry(self.1).and_modify(|count| *count -= 1);
+        all.retain(|_, count| *count > 0);
+    }
 }
 
 /// Client certificates, by their fingerprints.
@@ -71,6 +87,17 @@ impl Clients {
     pub(crate) fn reset(&self) {
         self.has_written.store(false, Relaxed);
         lock(&self.refused).clear();
+    }
+
+    /// Counts a connection of the API server's port, whose client has this certificate.
+    pub(crate) fn connected(&self, certificate: Option<&[u8]>) -> Connection<'_> {
+        let expiry = certificate.and_then(etcd_operator_tls::expiry);
+        *lock(&self.connections).entry(expiry).or_default() += 1;
+        Connection(self, expiry)
+    }
+
+    pub(crate) fn connections(&self) -> u64 {
+        lock(&self.connections).values().sum()
     }
 
     pub(crate) fn wrote(&self) {
@@ -139,8 +166,18 @@ impl Clients {
         let serves_api_server = self.is_api_server_served();
         let refused = if serves_api_server { String::new() } else { lock(&self.refused).clone() };
         let (connections, accepted) =
-            (self.connections.get(), lock(&self.certificates).accepted.clone());
-        Status { serves_api_server, connections, refused, accepted, ..status }
+            (self.connections(), lock(&self.certificates).accepted.clone());
+        let is_api_server = |(_, count): &(&Option<i64>, &u64)| **count >= API_SERVER_CONNECTIONS;
+        let client_certificate_expires_at =
+            lock(&self.connections).iter().filter(is_api_server).find_map(|(expiry, _)| *expiry);
+        Status {
+            serves_api_server,
+            connections,
+            client_certificate_expires_at,
+            refused,
+            accepted,
+            ..status
+        }
     }
 }
 

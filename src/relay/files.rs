@@ -117,6 +117,9 @@ pub struct Config {
     pub lineage: u64,
     /// Client URLs at which there is a member, or may be one later.
     pub endpoints: Vec<String>,
+    /// The IDs (hex) of the members with a slow disk, which get requests only if no other is fit.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub avoid: Vec<String>,
     /// Set on a node whose etcd was set up by kubeadm. It takes effect when a worker starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeadm: Option<Kubeadm>,

@@ -81,3 +81,36 @@ impl Revoked {
         parse(certificate).is_ok_and(|certificate| self.0.contains(&certificate.serial))
     }
 }
+
+/// When a certificate in DER expires, in seconds since 1970.
+#[must_use]
+pub fn expiry(certificate: &[u8]) -> Option<i64> {
+    parse(certificate).ok().map(|certificate| certificate.validity().not_after.timestamp())
+}
+
+/// When each certificate in a PEM file expires, in seconds since 1970.
+#[must_use]
+pub fn expiries(file: &[u8]) -> Vec<i64> {
+    certificates(file).iter().filter_map(|certificate| expiry(certificate)).collect()
+}
+
+/// Whether a CA file was renewed or extended: it has other certificates than `old`, and for each of
+/// those one with the same subject and key that is valid at `now`. Whatever `old` verifies at that
+/// time, `new` verifies too.
+#[must_use]
+pub fn is_renewal(old: &[u8], new: &[u8], now: i64) -> bool {
+    let (old, new) = (certificates(old), certificates(new));
+    let has_successor = |der: &CertificateDer<'_>| {
+        let succeeds = |next: X509Certificate<'_>| {
+            let (from, to) = (next.validity().not_before, next.validity().not_after);
+            (from.timestamp()..to.timestamp()).contains(&now)
+                && parse(der).is_ok_and(|it| {
+                    it.subject().as_raw() == next.subject().as_raw()
+                        && it.public_key().raw == next.public_key().raw
+                        && it.is_ca() == next.is_ca()
+                })
+        };
+        new.contains(der) || new.iter().filter_map(|der| parse(der).ok()).any(succeeds)
+    };
+    !old.is_empty() && old.iter().all(has_successor) && new.iter().any(|der| !old.contains(der))
+}

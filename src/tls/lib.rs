@@ -6,6 +6,7 @@
 
 mod chain;
 mod files;
+mod insecure;
 mod names;
 mod signature;
 
@@ -13,7 +14,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use chain::{Roots, Usage};
-pub use files::{Revoked, identity};
+pub use files::{Revoked, expiries, expiry, identity, is_renewal};
 pub use names::{has_name, subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};
@@ -54,11 +55,25 @@ pub fn provider() -> CryptoProvider {
 /// # Errors
 /// If they cannot be used.
 pub fn client_config(ca: &[u8], own: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
-    let verifier = ServerVerifier { roots: Roots::from_pem(ca)?, file: None };
+    config(Arc::new(ServerVerifier { roots: Roots::from_pem(ca)?, file: None }), own)
+}
+
+/// Like [`client_config`], for a client that accepts any server.
+///
+/// # Errors
+/// If its certificate and key cannot be used.
+pub fn insecure_client_config(own: Option<(&[u8], &[u8])>) -> Result<ClientConfig, TlsError> {
+    config(Arc::new(insecure::AnyServer), own)
+}
+
+fn config(
+    verifier: Arc<dyn ServerCertVerifier>,
+    own: Option<(&[u8], &[u8])>,
+) -> Result<ClientConfig, TlsError> {
     let config = ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(verifier));
+        .with_custom_certificate_verifier(verifier);
     let Some((certificate, key)) = own else { return Ok(config.with_no_client_auth()) };
     let own: SingleCertAndKey = identity(certificate, key)?;
     Ok(config.with_client_cert_resolver(Arc::new(own)))

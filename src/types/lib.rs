@@ -6,6 +6,8 @@ pub mod names;
 mod phase;
 mod ports;
 mod reason;
+mod size;
+mod syncs;
 mod time;
 pub mod url;
 mod version;
@@ -15,6 +17,8 @@ pub use keeper::{KeeperPhase, KeeperReason, Run};
 pub use phase::{AdoptionPhase, ClusterPhase, PivotPhase, RestorePhase};
 pub use ports::Ports;
 pub use reason::{HoldReason, WaitFor};
+pub use size::Bytes;
+pub use syncs::Syncs;
 pub use time::Timestamp;
 pub use version::{EtcdVersion, MinorVersion};
 

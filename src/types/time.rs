@@ -38,6 +38,18 @@ impl Timestamp {
         Self::from_jiff(text.parse().ok()?)
     }
 
+    /// Parses the date in an HTTP header.
+    #[must_use]
+    pub fn parse_http(text: &str) -> Option<Self> {
+        Self::from_jiff(jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text).ok()?)
+    }
+
+    /// A time in a certificate, which counts seconds since 1970. An earlier one becomes 1970.
+    #[must_use]
+    pub fn from_seconds(seconds: i64) -> Self {
+        Self(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
+    }
+
     /// Returns `None` for a time before 1970.
     #[must_use]
     pub fn from_jiff(time: jiff::Timestamp) -> Option<Self> {

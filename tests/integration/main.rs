@@ -13,6 +13,7 @@ mod agent;
 mod api;
 mod backup;
 mod docs;
+mod doctor;
 mod golden;
 mod inputs;
 mod install;

@@ -19,12 +19,14 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::{Dial, Grpc};
+use etcd_operator_etcd::http::{self, Response};
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_node::quorum::{self, Absence};
 use futures::future::BoxFuture;
 use rustix::process::Signal;
 
 pub use self::processes::Signalled;
+pub use self::static_pods::copies;
 
 /// The timeout for the other members' responses before a pod is replaced.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -82,6 +84,10 @@ pub trait Host: Send + Sync {
     ) -> BoxFuture<'_, Option<etcd_operator_relay::status::Status>> {
         Box::pin(etcd_operator_relay::status::fetch(port))
     }
+    /// Gets a page from a process on this node, without verifying its certificate.
+    fn get<'a>(&'a self, _url: &'a str, _path: &'a str) -> BoxFuture<'a, Option<Response>> {
+        Box::pin(std::future::ready(None))
+    }
 }
 
 /// The node that this process runs on.
@@ -119,6 +125,11 @@ impl Host for Linux {
 
     fn has_address(&self, ip: IpAddr) -> bool {
         etcd_operator_node::host::has_address(ip)
+    }
+
+    fn get<'a>(&'a self, url: &'a str, path: &'a str) -> BoxFuture<'a, Option<Response>> {
+        let request = http::get(url, etcd_operator_tls::insecure_client_config(None).ok(), path);
+        Box::pin(async { clock::within(CONNECT_TIMEOUT, request).await?.ok() })
     }
 
     fn others_are_a_quorum<'a>(

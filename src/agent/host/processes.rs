@@ -1,9 +1,9 @@
 //! Finds etcd and the API servers in the node's `/proc`, and signals boot etcd.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use etcd_operator_types::url::canonical;
+use etcd_operator_types::url::{canonical, https};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process};
 
@@ -67,6 +67,18 @@ pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
         })
     });
     servers.collect()
+}
+
+/// The URL of an API server that runs on the node.
+pub(crate) fn api_server_url(proc: &Path) -> Option<String> {
+    pids(proc).find_map(|pid| {
+        let arguments = command_line(proc, pid);
+        Path::new(arguments.first()?).file_name().filter(|name| *name == "kube-apiserver")?;
+        let bound = flag(&arguments, "bind-address").and_then(|ip| ip.parse::<IpAddr>().ok());
+        let ip = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
+        let port = flag(&arguments, "secure-port").map_or(Some(6443), |port| port.parse().ok())?;
+        Some(https(ip, port))
+    })
 }
 
 fn pids(proc: &Path) -> impl Iterator<Item = i32> {

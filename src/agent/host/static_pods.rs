@@ -156,13 +156,15 @@ fn files(dir: &Path) -> Result<Vec<PathBuf>, Problem> {
     Ok(paths)
 }
 
-/// Fails if another file beside `manifest` defines the pod `name` in `namespace`. The kubelet would
-/// run either of them.
-pub(crate) fn check_no_copy(
+/// The other files beside `manifest` that define the pod `name` in `namespace`.
+///
+/// # Errors
+/// If the directory cannot be read.
+pub fn copies(
     manifest: &Path,
     namespace: Option<&str>,
     name: &str,
-) -> Result<(), Problem> {
+) -> Result<Vec<PathBuf>, Problem> {
     let is_copy = |path: &PathBuf| {
         // This runs every second, and most files need not be parsed.
         let pod = std::fs::read_to_string(path)
@@ -176,7 +178,17 @@ pub(crate) fn check_no_copy(
     };
     let others =
         files(manifest.parent().unwrap_or(manifest))?.into_iter().filter(|path| path != manifest);
-    let copies: Vec<PathBuf> = others.filter(is_copy).collect();
+    Ok(others.filter(is_copy).collect())
+}
+
+/// Fails if another file beside `manifest` defines the pod `name` in `namespace`. The kubelet would
+/// run either of them.
+pub(crate) fn check_no_copy(
+    manifest: &Path,
+    namespace: Option<&str>,
+    name: &str,
+) -> Result<(), Problem> {
+    let copies = copies(manifest, namespace, name)?;
     if copies.is_empty() {
         return Ok(());
     }

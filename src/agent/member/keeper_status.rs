@@ -1,6 +1,10 @@
 //! Converts the keeper's state file to `status.keeper`.
 
-use etcd_operator_api::member::{HandOverStatus, KeeperHandOverStep, KeeperStatus, Seat};
+use etcd_operator_api::member::{
+    CertificatesInUse, HandOverStatus, KeeperHandOverStep, KeeperStatus, Seat,
+};
+use etcd_operator_client::clock;
+use etcd_operator_node::ca;
 use etcd_operator_node::contract::{DrainStep, NOT_DRAINED, Paths, State, Upgrade, UpgradeStep};
 use etcd_operator_types::url::strict_address;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
@@ -10,9 +14,19 @@ use crate::args::AgentArgs;
 use crate::host::{files, processes};
 use crate::problem::Problem;
 
-/// Returns `None` if the state file is missing or cannot be parsed.
-pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
-    let Some(state) = files::read_json::<State>(&paths.state())? else { return Ok(None) };
+/// The status is `None` if the state file is missing or cannot be parsed. The CA is from the same
+/// state, so that a restart shows in both or in neither.
+pub(crate) fn read(paths: &Paths) -> Result<(Option<KeeperStatus>, CertificatesInUse), Problem> {
+    let state = files::read_json::<State>(&paths.state())?;
+    let in_use = CertificatesInUse {
+        ca_expires_at: state.as_ref().and_then(ca::loaded_expiry),
+        ca_renewed: state.as_ref().is_some_and(|it| ca::is_renewed(it, paths, clock::now())),
+        ..CertificatesInUse::default()
+    };
+    Ok((state.map(of_state), in_use))
+}
+
+fn of_state(state: State) -> KeeperStatus {
     let (reason, message) = reason_and_message(&state);
     let count = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     let runs_with = state.runs_with.filter(|_| state.etcd_pid.is_some());
@@ -36,7 +50,7 @@ pub(crate) fn read(paths: &Paths) -> Result<Option<KeeperStatus>, Problem> {
     if let Some(why) = &state.order_refused {
         status.set_order_rejected(why);
     }
-    Ok(Some(status))
+    status
 }
 
 /// The state file keeps the reason for etcd's start, such as `Joining`, for as long as etcd runs.
@@ -102,7 +116,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let paths = testing::args(root.path()).paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
-        assert_eq!(read(&paths).unwrap(), None);
+        assert_eq!(read(&paths).unwrap().0, None);
         let state = State {
             phase: KeeperPhase::Running,
             reason: "Started".into(),
@@ -119,7 +133,7 @@ mod tests {
             ..State::default()
         };
         files::write_json(&paths.state(), &state, files::SECRET).unwrap();
-        let status = read(&paths).unwrap().unwrap();
+        let status = read(&paths).unwrap().0.unwrap();
         assert_eq!(status.binary.as_deref(), Some("b1"));
         let refused = HandOverStatus {
             to: "b2".into(),
@@ -143,7 +157,7 @@ mod tests {
                 (reason.into(), message.into(), refused.map(Into::into));
             let state = State { phase, reason, message, order_refused, ..State::default() };
             files::write_json(&paths.state(), &state, files::SECRET).unwrap();
-            let status = read(&paths).unwrap().unwrap();
+            let status = read(&paths).unwrap().0.unwrap();
             [status.reason, status.message]
         };
         for start in ["Joining", "Listed", "ColdStart", "Bootstrapping", "TakenOver"] {

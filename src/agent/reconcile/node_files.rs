@@ -56,6 +56,12 @@ pub(super) fn sync(
         report.status.leftover_gib = measured.unwrap_or(report.status.leftover_gib);
     }
     observe_member(context, inputs.quorum.as_ref(), &mut report);
+    // The API server has no connections while it restarts.
+    let seen = inputs.relay.as_ref().and_then(|relay| relay.client_certificate_expires_at);
+    let last =
+        context.reported().next().and_then(|it| it.certificates_in_use.etcd_client_expires_at);
+    report.status.certificates_in_use.etcd_client_expires_at =
+        seen.or(last.filter(|_| context.reported().any(|it| !it.api_servers.is_empty())));
     report.status.restore =
         report.record(restore::reconcile(context, mode, &tasks.restore)).flatten();
     report.status.drill = report.record(drill::reconcile(context, mode, &tasks.drill)).flatten();
@@ -69,7 +75,8 @@ fn observe_member(context: &MemberContext, quorum: Option<&QuorumCheck>, report:
         let name = &seat.order.member_name;
         report.status.data = data_size::measure(&paths.member(name), name);
     }
-    let keeper = report.record(keeper_status::read(&paths)).flatten();
+    let (keeper, in_use) = report.record(keeper_status::read(&paths)).unwrap_or_default();
+    report.status.certificates_in_use = in_use;
     report.status.keeper =
         keeper.map(|keeper| keeper_status::detect_killed_etcd(args, seat, keeper));
     report.status.pod = report.record(seat::pod_status(args, cluster, quorum)).flatten();

@@ -88,7 +88,7 @@ pub struct EtcdClusterStatus {
     #[serde(default)]
     pub observed_generation: i64,
     /// Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
-    /// KeepersCurrent, ManifestsApplied, MembersReconciled and FieldIgnored.
+    /// KeepersCurrent, ManifestsApplied, MembersReconciled, DisksFast and FieldIgnored.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,

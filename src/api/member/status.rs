@@ -40,6 +40,17 @@ pub struct EtcdMemberStatus {
     /// These may differ from the certificates in the spec. Unset if none are installed.
     #[serde(default, rename = "certificatesEnd", skip_serializing_if = "Option::is_none")]
     pub certificates_expire_at: Option<i64>,
+    /// The certificates that processes on this node use, and that they do not reload.
+    #[serde(default, skip_serializing_if = "CertificatesInUse::is_empty")]
+    pub certificates_in_use: CertificatesInUse,
+    /// Mean time in milliseconds that the member takes to sync its log. It is set only while most
+    /// syncs take longer than 32 ms.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow_sync_ms: Option<i64>,
+    /// The resource that takes the most room in the member's database. It is set only while that has
+    /// more than half of its quota.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub top_consumer: Option<TopConsumer>,
     /// Machine-readable reason why the agent could not apply the spec, in CamelCase. Empty if it
     /// was applied.
     #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -112,6 +123,45 @@ pub struct EtcdMemberStatus {
     /// that etcd cannot listen on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_gone: bool,
+}
+
+/// Certificates as the processes on a node have loaded them. Times are in seconds since the Unix
+/// epoch.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificatesInUse {
+    /// Expiry of the CA that etcd loaded when it started.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_expires_at: Option<i64>,
+    /// Whether that CA has been renewed on the node since, so that etcd must be restarted.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub ca_renewed: bool,
+    /// Expiry of the API server's serving certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_server_expires_at: Option<i64>,
+    /// Expiry of the certificate with which the API server connects to its relay.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_client_expires_at: Option<i64>,
+}
+
+impl CertificatesInUse {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The resource that takes the most room in a database.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct TopConsumer {
+    /// Name of the resource, with its API group if it is a custom one.
+    pub resource: String,
+    /// The namespace that has more than half of it, if there is one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub namespace: String,
+    /// Number of objects.
+    pub keys: i64,
+    /// Size of their current revisions in bytes.
+    pub bytes: i64,
 }
 
 /// The static pod on a node.

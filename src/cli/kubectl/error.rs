@@ -100,6 +100,13 @@ pub(super) enum KubectlError {
     )]
     NotReady { cluster: String, reason: String, message: String },
 
+    #[error("cannot run kubectl, which must be on the PATH: {0}")]
+    NoKubectl(#[source] io::Error),
+    #[error(
+        "no agent could read its member's database; run `etcd-operator snapshot usage` on a node, \
+         with etcd's data directory or a backup"
+    )]
+    NoUsage,
     #[error("the log stream was interrupted: {0}")]
     LogStream(#[source] io::Error),
     #[error("timed out after {}s", .0.as_secs())]

@@ -14,6 +14,7 @@ mod restore;
 mod session;
 mod status;
 mod support_bundle;
+mod usage;
 mod verdict;
 mod wait;
 
@@ -49,6 +50,11 @@ enum Verb {
     Status(status::Status),
     /// List the etcd members.
     Members(members::Members),
+    /// Show what fills the database: by resource and namespace, and the largest and busiest keys.
+    ///
+    /// It prints no values, and works while the database is full. It needs kubectl, and the
+    /// permission to exec into the agents' pods.
+    Usage(usage::ShowUsage),
     /// Take a backup and wait until it is verified.
     ///
     /// The backup is stored on the nodes of two members and is kept until you delete it.
@@ -115,6 +121,7 @@ async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<Verdict, K
     match verb {
         Verb::Status(args) => args.run(&session).await,
         Verb::Members(args) => args.run(&session).await,
+        Verb::Usage(args) => args.run(&session).await,
         Verb::Backup(args) => args.run(&session).await,
         Verb::Backups(args) => args.run(&session).await,
         Verb::Restore(args) => args.run(&session).await,

@@ -42,13 +42,19 @@ pub(super) struct Session {
     servers: ApiServers,
     pub(super) namespace: String,
     cluster: Option<String>,
+    /// The flags with which kubectl makes the same connection.
+    kubectl_flags: Vec<String>,
 }
 
 impl ConnectionFlags {
     pub(super) async fn connect(self) -> Result<Session, KubectlError> {
         let servers =
             ApiServers::of_kubectl(self.kubeconfig.as_deref(), self.context.as_deref()).await?;
-        Ok(Session { servers, namespace: self.namespace, cluster: self.cluster })
+        let mut kubectl_flags = vec![format!("--namespace={}", self.namespace)];
+        kubectl_flags
+            .extend(self.kubeconfig.map(|file| format!("--kubeconfig={}", file.display())));
+        kubectl_flags.extend(self.context.map(|name| format!("--context={name}")));
+        Ok(Session { servers, namespace: self.namespace, cluster: self.cluster, kubectl_flags })
     }
 }
 
@@ -62,6 +68,13 @@ impl Session {
 
     pub(super) fn client(&self) -> kube::Client {
         self.servers.client()
+    }
+
+    /// kubectl, with the same API and namespace.
+    pub(super) fn kubectl(&self) -> tokio::process::Command {
+        let mut command = tokio::process::Command::new("kubectl");
+        command.args(&self.kubectl_flags).kill_on_drop(true);
+        command
     }
 
     /// All objects of a kind in the namespace.

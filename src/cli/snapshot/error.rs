@@ -10,6 +10,10 @@ use etcd_operator_backup::{SpaceError, UnpackError};
 pub(super) enum SnapshotError {
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
+    #[error("{path}: {source}")]
+    Snapshot { path: PathBuf, source: etcd_operator_backup::Error },
+    #[error("{path} {source}; expected a backup, a snapshot or an intact database of etcd")]
+    Database { path: PathBuf, source: etcd_operator_etcd::db::DbError },
     #[error(transparent)]
     Backup(#[from] etcd_operator_backup::Error),
     #[error(transparent)]

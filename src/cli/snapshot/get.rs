@@ -10,7 +10,7 @@ use super::read::{open, parent, with_bar};
 use crate::output::outln;
 
 /// Enough free space for the next log segment of an etcd on the same disk.
-const RESERVE_BYTES: u64 = 128 << 20;
+pub(super) const RESERVE_BYTES: u64 = 128 << 20;
 
 #[derive(Args)]
 pub(super) struct Get {

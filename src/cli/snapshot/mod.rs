@@ -8,12 +8,14 @@ mod read;
 mod restore;
 mod rows;
 mod save;
+mod usage;
 mod verify;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::read::with_bar;
 use crate::runtime::block_on;
 
 /// `etcd-operator snapshot …`.
@@ -31,6 +33,8 @@ enum SnapshotCommand {
     List(list::List),
     /// Verify the integrity of backups or snapshots. Exits with 1 if any is damaged.
     Verify(verify::Verify),
+    /// Show what fills a backup, a snapshot or a member's database. No values are printed.
+    Usage(usage::ShowUsage),
     /// Extract a backup to a plain snapshot, as `etcdutl snapshot restore` expects it.
     Get(get::Get),
     /// Restore a backup into a new data directory, for an etcd that you run yourself.
@@ -50,6 +54,7 @@ pub fn main(args: SnapshotArgs) -> ExitCode {
             SnapshotCommand::Save(save) => save.run().await,
             SnapshotCommand::List(list) => list.run().await,
             SnapshotCommand::Verify(verify) => verify.run().await,
+            SnapshotCommand::Usage(usage) => usage.run().await,
             SnapshotCommand::Get(get) => get.run().await,
             SnapshotCommand::Restore(restore) => restore.run().await,
         }

@@ -29,7 +29,7 @@ pub(super) fn parent(path: &Path) -> &Path {
 
 /// Shows the progress of `work` while it runs. `verb` names its first pass over the data; a second
 /// pass verifies it.
-pub(super) async fn with_bar<T>(verb: &'static str, work: impl AsyncFnOnce(&Progress) -> T) -> T {
+pub(crate) async fn with_bar<T>(verb: &'static str, work: impl AsyncFnOnce(&Progress) -> T) -> T {
     let progress = Arc::new(Progress::default());
     let bar = tokio::spawn(redraw(verb, Arc::clone(&progress)));
     let result = work(&progress).await;

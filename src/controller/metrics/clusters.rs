@@ -44,6 +44,10 @@ gauges! {
     MEMBER_DB_IN_USE = "member_db_in_use_bytes":
         "Bytes of a member's database that are in use; defragmentation reclaims the rest";
     MEMBER_DB_QUOTA = "member_db_quota_bytes": "Database size at which etcd rejects writes";
+    TOP_CONSUMER = "top_consumer_bytes":
+        "Size of the largest resource, while a database has more than half of its quota";
+    SLOW_SYNC = "slow_sync_seconds":
+        "Mean time that a node's member takes to sync its log, while its disk is slow";
     ALARM = "alarm": "1 while etcd's NOSPACE or CORRUPT alarm is raised and writes are rejected";
     TOLERANCE = "failure_tolerance":
         "Number of healthy voters that can fail without loss of quorum; negative if the quorum \
@@ -55,7 +59,8 @@ gauges! {
         "Time since which the operator has been blocked for this reason, as observed by this \
          replica";
     CERTIFICATE = "certificate_expiry_timestamp_seconds":
-        "Expiry time of the certificate that the controller last signed for a node";
+        "Expiry time of a certificate of a node's member or API server, or of the CA that its \
+         etcd has loaded";
     LEFTOVER = "leftover_data_bytes":
         "Data that earlier members left on a node, rounded down to GiB";
     LAST_RECONCILE = "last_pass_timestamp_seconds":

@@ -94,6 +94,7 @@ impl ClusterState {
         self.last_reconcile = now;
         self.maintenance.repairs.defragmented.retain(|_, at| *at <= now);
         self.maintenance.repairs.disarmed.retain(|_, at| *at <= now);
+        self.maintenance.repairs.leader_moved_at.take_if(|at| *at > now);
     }
 }
 
@@ -223,6 +224,8 @@ pub(crate) struct Repairs {
     pub(crate) disarmed: BTreeMap<MemberId, Timestamp>,
     /// When any alarm was last disarmed.
     pub(crate) last_disarm: Option<Timestamp>,
+    /// When the leadership was last transferred from a member with a slow disk.
+    pub(crate) leader_moved_at: Option<Timestamp>,
 }
 
 #[derive(Default)]

@@ -83,6 +83,26 @@ impl EtcdClient {
         }
     }
 
+    /// The values of the first keys with a prefix, as this member has them. That needs no quorum.
+    ///
+    /// # Errors
+    /// As for [`Self::get`].
+    pub async fn values(&self, prefix: &str, timeout: Duration) -> Result<Vec<Vec<u8>>, EtcdError> {
+        let mut client = self.client.clone();
+        let options = GetOptions::new().with_prefix().with_serializable().with_limit(100);
+        let read = self.call("Range", timeout, client.get(prefix, Some(options))).await?;
+        Ok(read.kvs().iter().map(|kv| kv.value().to_vec()).collect())
+    }
+
+    /// Checks that etcd accepts writes without touching a key: it grants a lease, which expires.
+    ///
+    /// # Errors
+    /// When there is no quorum, or an alarm is raised.
+    pub async fn accepts_writes(&self) -> Result<(), EtcdError> {
+        let mut client = self.client.clone();
+        self.call("LeaseGrant", CALL_TIMEOUT, client.lease_grant(1, None)).await.map(drop)
+    }
+
     /// Writes a key.
     ///
     /// # Errors

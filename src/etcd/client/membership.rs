@@ -3,29 +3,14 @@
 use std::time::Duration;
 
 use etcd_client::MemberAddOptions;
-use etcd_operator_types::{ClusterId, MemberId, url};
+use etcd_operator_types::{ClusterId, MemberId};
 
 use super::{CALL_TIMEOUT, EtcdClient};
 use crate::error::EtcdError;
-use crate::rpc;
+use crate::member::Member;
+use crate::rpc::{self, MemberListRequest, MemberListResponse};
 
-/// An entry of the member list.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// The member's ID.
-    pub id: MemberId,
-    /// The member's name. It is empty until the member has started and published it.
-    pub name: String,
-    /// The URLs at which its peers reach the member.
-    pub peer_urls: Vec<String>,
-    /// The URLs at which clients reach the member. It has none until it has started. Those on
-    /// the address of a peer URL come first.
-    pub client_urls: Vec<String>,
-    /// Whether the member is a learner.
-    pub is_learner: bool,
-}
-
-/// A linearizable member list.
+/// A member list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Members {
     /// The cluster that responded.
@@ -40,22 +25,28 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection, or no response within `timeout`.
     pub async fn member_list(&self, timeout: Duration) -> Result<Members, EtcdError> {
-        let response =
-            self.call("MemberList", timeout, rpc::member_list(self.channel.clone())).await?;
-        let header = response.header.unwrap_or_default();
+        self.list_members(MemberListRequest { linearizable: true }, timeout).await
+    }
+
+    /// Reads the list that this member has in its memory. That needs no quorum, and may be stale.
+    ///
+    /// # Errors
+    /// When there is no connection, or no response within `timeout`.
+    pub async fn stale_member_list(&self, timeout: Duration) -> Result<Members, EtcdError> {
+        self.list_members(MemberListRequest { linearizable: false }, timeout).await
+    }
+
+    async fn list_members(
+        &self,
+        request: MemberListRequest,
+        timeout: Duration,
+    ) -> Result<Members, EtcdError> {
+        let path = "/etcdserverpb.Cluster/MemberList";
+        let call = rpc::unary(self.channel.clone(), path, request, self.token.clone());
+        let response: MemberListResponse = self.call("MemberList", timeout, call).await?;
         Ok(Members {
-            cluster_id: ClusterId(header.cluster_id),
-            members: response
-                .members
-                .into_iter()
-                .map(|m| Member {
-                    id: MemberId(m.id),
-                    name: m.name,
-                    client_urls: own_host_first(m.client_urls, &m.peer_urls),
-                    peer_urls: m.peer_urls,
-                    is_learner: m.is_learner,
-                })
-                .collect(),
+            cluster_id: ClusterId(response.header.unwrap_or_default().cluster_id),
+            members: response.members.into_iter().map(Member::from).collect(),
         })
     }
 
@@ -109,24 +100,5 @@ impl EtcdClient {
     pub async fn move_leader(&self, to: MemberId) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
         self.call("MoveLeader", CALL_TIMEOUT, client.move_leader(to.0)).await.map(drop)
-    }
-}
-
-/// etcd sorts a member's URLs, and the first may be one such as `https://127.0.0.1:2379`, which
-/// leads to another member from another node.
-fn own_host_first(mut client_urls: Vec<String>, peer_urls: &[String]) -> Vec<String> {
-    let ip = |url: &String| url::address(url).map(|it| it.ip()).filter(|ip| !ip.is_loopback());
-    client_urls
-        .sort_by_key(|url| ip(url).is_none() || peer_urls.iter().all(|it| ip(it) != ip(url)));
-    client_urls
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_first_client_url_is_on_the_members_own_address() {
-        let urls = ["127.0.0.1", "172.16.0.1", "192.0.2.1"].map(|ip| format!("https://{ip}:2379"));
-        let sorted = super::own_host_first(urls.to_vec(), &["https://192.0.2.1:2380".into()]);
-        assert_eq!(sorted, [2, 0, 1].map(|index| urls[index].clone()));
     }
 }

@@ -17,16 +17,16 @@ use tokio_rustls::TlsConnector;
 /// that is starting accepts connections long before it serves them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 #[derive(Clone)]
-pub(super) struct Transport {
+pub(crate) struct Transport {
     address: Address,
     tls: Option<(TlsConnector, ServerName<'static>)>,
     /// The scheme and the authority of requests.
-    pub(super) origin: Uri,
+    pub(crate) origin: Uri,
 }
 
 #[derive(Clone)]
@@ -37,8 +37,12 @@ enum Address {
 
 impl Transport {
     /// Takes the forms of etcdctl's `--endpoints`. Without a scheme, and with `unix:`, TLS is used
-    /// if it is configured.
-    pub(super) fn new(endpoint: &str, tls: Option<ClientConfig>) -> Result<Self, &'static str> {
+    /// if it is configured. `protocol` is the one to negotiate in TLS.
+    pub(crate) fn new(
+        endpoint: &str,
+        tls: Option<ClientConfig>,
+        protocol: &[u8],
+    ) -> Result<Self, &'static str> {
         const EXPECTED: &str = "expected HOST:PORT, https://HOST:PORT or unixs://PATH";
         let (scheme, rest) = match endpoint.split_once(':') {
             Some((scheme @ ("unix" | "unixs"), path)) => (scheme, path.trim_start_matches("//")),
@@ -63,7 +67,7 @@ impl Transport {
         let host = origin.host().ok_or(EXPECTED)?.trim_matches(['[', ']']).to_owned();
         let tls = match tls {
             Some(mut config) => {
-                config.alpn_protocols = vec![b"h2".to_vec()];
+                config.alpn_protocols = vec![protocol.to_vec()];
                 let name = ServerName::try_from(host.clone()).map_err(|_| EXPECTED)?;
                 Some((Arc::new(config).into(), name))
             }
@@ -74,8 +78,9 @@ impl Transport {
         Ok(Self { address, tls, origin })
     }
 
-    pub(super) async fn connect(self) -> io::Result<TokioIo<Box<dyn Stream>>> {
-        let mut stream: Box<dyn Stream> = match self.address {
+    /// Also returns the server's certificate.
+    pub(crate) async fn connect(self) -> io::Result<(TokioIo<Box<dyn Stream>>, Option<Vec<u8>>)> {
+        let stream: Box<dyn Stream> = match self.address {
             Address::Tcp(host, port) => {
                 let connect = TcpStream::connect((host, port));
                 let tcp = tokio::time::timeout(CONNECT_TIMEOUT, connect).await??;
@@ -84,9 +89,10 @@ impl Transport {
             }
             Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
         };
-        if let Some((connector, name)) = self.tls {
-            stream = Box::new(connector.connect(name, stream).await?);
-        }
-        Ok(TokioIo::new(stream))
+        let Some((connector, name)) = self.tls else { return Ok((TokioIo::new(stream), None)) };
+        let stream = connector.connect(name, stream).await?;
+        let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let certificate = certificate.map(|der| der.to_vec());
+        Ok((TokioIo::new(Box::new(stream)), certificate))
     }
 }

@@ -5,12 +5,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use etcd_operator_etcd::log::{MAX_MESSAGE, last_error};
 use etcd_operator_node::files::{PathError, at};
 use etcd_operator_node::render::tls_flags;
 
 use super::child::{Child, Environment, Exit, reap_orphans};
 use super::events::{Event, Events};
-use super::exit_log::{MAX_MESSAGE, last_error};
 use super::readiness::{self, Check};
 use crate::clock::instant;
 

@@ -155,6 +155,7 @@ fn record_after_start(keeper: &mut Keeper, order: &Order, etcd: &Child, reason: 
     let state = &mut keeper.file.state;
     state.etcd_pid = Some(etcd.pid());
     state.runs_with = Some(order.etcd.clone());
+    state.loaded_ca = etcd_operator_node::ca::read(&keeper.paths);
     // A start with a quorum does not clear the flag, because that quorum may consist of members
     // of a superseded lineage.
     state.peers_unconfirmed |= reason == KeeperReason::ColdStart;

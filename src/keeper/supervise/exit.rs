@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use etcd_operator_etcd::log::{data_fault, last_error};
 use etcd_operator_node::disk;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use crate::keeper::{Keeper, Next};
 use crate::process::child::{Exit, reap_orphans};
-use crate::process::exit_log::{CapturedOutput, data_fault, last_error};
+use crate::process::exit_log::CapturedOutput;
 use crate::process::first_start::FirstStart;
 use crate::process::running::Running;
 use crate::upgrade::Upgrader;

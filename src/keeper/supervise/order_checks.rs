@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use etcd_operator_node::contract::{NOT_DRAINED, Restart, Run, Unless};
 use etcd_operator_node::quorum::{self, Absence, QuorumError};
 use etcd_operator_node::render::{self, InitialCheck, Start};
+use etcd_operator_node::{ca, clock};
 use etcd_operator_node::{identity, peers};
 use etcd_operator_types::KeeperReason;
 
@@ -111,15 +112,16 @@ impl OrderChecks {
     }
 }
 
-/// The order's restart request, unless it is done. If etcd already runs with the order's settings,
-/// the request is recorded as done.
+/// The order's restart request, unless it is done. If etcd already runs with the order's settings
+/// and the current CA, the request is recorded as done.
 fn pending_restart(keeper: &mut Keeper, running: &Running) -> Option<Restart> {
     let order = keeper.order.as_ref()?;
     let restart = order.restart.as_ref().filter(|r| !keeper.file.state.has_consumed(&r.id))?;
     // Both orders are rendered by this keeper, so that a change in the rendering restarts nothing.
     let (version, start) = (keeper.version.as_ref()?, Start::Data(InitialCheck::Off));
     let flags = |order| render::flags(order, &keeper.paths, version, &start);
-    if flags(order) != flags(&running.order) {
+    let has_old_ca = ca::is_renewed(&keeper.file.state, &keeper.paths, clock::now());
+    if has_old_ca || flags(order) != flags(&running.order) {
         return Some(restart.clone());
     }
     keeper.consume_restart(&order.clone());

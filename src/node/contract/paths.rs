@@ -210,6 +210,12 @@ impl Paths {
         }
     }
 
+    /// A member's database.
+    #[must_use]
+    pub fn database(&self, member_name: &str) -> PathBuf {
+        self.member(member_name).join("member/snap/db")
+    }
+
     /// Everything that belongs to a member's data, and that is moved with it.
     #[must_use]
     pub fn member_files(&self, member_name: &str) -> PathBuf {

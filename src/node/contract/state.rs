@@ -45,6 +45,9 @@ pub struct State {
     pub etcd_pid: Option<u32>,
     /// The settings with which that etcd was started.
     pub runs_with: Option<EtcdSettings>,
+    /// The content of the CA file when that etcd was started. etcd never reads it again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub loaded_ca: Option<String>,
     /// This etcd or an earlier one had a cold start, and not all peers have confirmed since then
     /// that they still belong to this lineage.
     #[serde(rename = "unheard")]

@@ -56,9 +56,12 @@ pub(crate) fn steady_lag(member: &ListedMember) -> Option<u64> {
     Some(now.max(before?)).filter(|lag| *lag <= CAUGHT_UP_ENTRIES)
 }
 
-/// The best next leader, which is the voter with the least lag in both samples.
+/// The best next leader, which is the voter with the least lag in both samples. One with a slow disk
+/// is chosen only if no other is healthy.
 pub(crate) fn successor(voters: &[&ListedMember]) -> Option<MemberId> {
-    voters.iter().filter_map(|m| Some((steady_lag(m)?, m.id))).min().map(|(_, id)| id)
+    let has_fast = voters.iter().any(|m| is_healthy(m) && !m.is_slow);
+    let suitable = voters.iter().filter(|m| !(has_fast && m.is_slow));
+    suitable.filter_map(|m| Some((steady_lag(m)?, m.id))).min().map(|(_, id)| id)
 }
 
 /// Transfers the leadership to the best of the candidates, or waits until one has caught up.

@@ -6,7 +6,8 @@
 use std::collections::BTreeSet;
 
 use crate::base::quorum::is_healthy;
-use crate::base::removal_command;
+use crate::diagnosis::members::{misaddressed, removal};
+use crate::diagnosis::space::alarms;
 use crate::{AdoptionState, Kubeadm, KubeadmNode, ListedMember, Observed, Readiness};
 
 /// All findings. The agents of all nodes that are up have reported.
@@ -26,11 +27,9 @@ pub(super) fn all(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember]) -> 
         findings
             .push(format!("the nodes run different images ({images}); finish `kubeadm upgrade`"));
     }
-    if !o.space.full.is_empty() || !o.alarmed.is_empty() {
-        let finding = "etcd has an alarm and refuses writes; see `etcdctl alarm list`, and for NOSPACE \
-                       docs/kubeadm.md#if-etcd-is-out-of-space";
-        findings.push(finding.into());
-    }
+    let name =
+        |id| members.iter().find(|it| it.id == id).map_or(id.to_string(), |it| it.name.clone());
+    findings.extend(alarms(&o.space, &o.alarmed, name).iter().map(ToString::to_string));
     findings
 }
 
@@ -85,14 +84,9 @@ fn of_member(o: &Observed, node: &KubeadmNode, members: &[ListedMember]) -> Opti
         Some(member) if member.is_learner => {
             format!("the member on {name} is a learner; let `kubeadm join` finish")
         }
-        Some(member) if at_url.is_none() => format!(
-            "etcd lists the member of {name} at {}, and its manifest says {url}; run `etcdctl \
-             member update {} --peer-urls={url}`",
-            member.peer_urls.join(","),
-            member.id
-        ),
+        Some(member) if at_url.is_none() => format!("on {name}, {}", misaddressed(member, url)),
         Some(member) if !is_healthy(member) => {
-            format!("the member on {name} is not healthy; see the log of the pod etcd-{name}")
+            format!("the member on {name} is not healthy; run `etcd-operator doctor` there")
         }
         Some(_) => return None,
     })
@@ -107,9 +101,4 @@ fn stray(member: &ListedMember, members: &[ListedMember]) -> String {
     };
     let urls = member.peer_urls.join(",");
     format!("etcd lists {} ({urls}), which runs on no control-plane node; {advice}", member.id)
-}
-
-/// The command that removes a member, if that is down and the others keep a quorum.
-fn removal(member: &ListedMember, members: &[ListedMember]) -> Option<String> {
-    removal_command(members, member.id).filter(|_| !is_healthy(member))
 }

@@ -40,7 +40,11 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
             Defragment::Never => is_requested && is_harmless(m.id),
         }
     };
-    next(members, members.iter().filter(is_due))
+    // That would leave the leadership on a slow disk.
+    let are_others_slow = |id| members.iter().filter(|m| m.id != id).all(|m| m.is_slow);
+    let must_lead =
+        |m: &&ListedMember| leads(m) && !m.is_slow && members.len() > 1 && are_others_slow(m.id);
+    next(members, members.iter().filter(is_due).filter(|m| !must_lead(m)))
 }
 
 fn api_servers_have_another(o: &Observed, seen: &[ListedMember], gone: MemberId) -> bool {
@@ -50,7 +54,7 @@ fn api_servers_have_another(o: &Observed, seen: &[ListedMember], gone: MemberId)
 
 /// The leader comes last and transfers its leadership first, because no write succeeds while it
 /// pauses.
-pub(super) fn next<'a>(
+pub(crate) fn next<'a>(
     members: &[ListedMember],
     due: impl Iterator<Item = &'a ListedMember>,
 ) -> Option<Plan> {

@@ -6,44 +6,61 @@
 
 use std::time::Duration;
 
+use etcd_operator_types::{Bytes, Timestamp};
+
 use super::defragment::next;
+use crate::base::is_caught_up;
 use crate::base::quorum::is_healthy;
-use crate::base::{is_caught_up, seat_of};
 use crate::observed::LONGEST_DEFRAGMENTATION;
-use crate::{HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, Step, WaitFor};
+use crate::{HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, Seat, Space, Step, WaitFor};
 
 /// The least time between two defragmentations of a member. Without it, one whose disk has no space
 /// for the new file would never serve clients.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
+/// How often the same compaction is requested. Each call commits, and freed pages count as unused
+/// only after that many commits: bbolt keeps them for open reads (`freePages`), and etcd reports
+/// the previous commit's count (`backend.begin`). During an alarm nothing else commits.
+pub const COMPACTION_COMMITS: usize = 4;
+
 /// The next step while the alarm NOSPACE is raised.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let space = &o.space;
-    let alarmed = *space.full.first()?;
-    // The alarm outlives its member.
-    if let Some(gone) = space.full.iter().find(|id| !members.iter().any(|m| m.id == **id)) {
-        return Some(Plan::Do(Step::DisarmNoSpace { member: *gone }));
-    }
-    if o.boot.listed(members).is_some() {
+    let are_listed = o.space.full.iter().all(|id| members.iter().any(|m| m.id == *id));
+    if !o.space.full.is_empty() && are_listed && o.boot.listed(members).is_some() {
         return Some(full(
             "the operator does not repair this during a pivot; compact, defragment each member, \
              and disarm the alarm",
         ));
     }
+    repair(&o.space, members, &o.seats, o.now)
+}
+
+/// The same for any etcd. One that the operator does not run has no seats.
+pub(crate) fn repair(
+    space: &Space,
+    members: &[ListedMember],
+    seats: &[Seat],
+    now: Timestamp,
+) -> Option<Plan> {
+    let alarmed = *space.full.first()?;
+    // The alarm outlives its member.
+    if let Some(gone) = space.full.iter().find(|id| !members.iter().any(|m| m.id == **id)) {
+        return Some(Plan::Do(Step::DisarmNoSpace { member: *gone }));
+    }
     // Another controller may be defragmenting a silent member. The wait is limited, because a dead
     // member cannot be replaced until writes succeed.
     let wait = Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: SLOW_REQUEUE / 5 };
-    if members.iter().any(|m| !m.is_learner && !is_healthy(m) && !is_long_down(o, m)) {
+    if members.iter().any(|m| !m.is_learner && !is_healthy(m) && !is_long_down(seats, m, now)) {
         return Some(wait);
     }
     if !space.is_compacted {
         return Some(Plan::Do(Step::Compact));
     }
-    if let Some(hold) = beyond_repair(o, members) {
+    if let Some(hold) = beyond_repair(space, members, seats, now) {
         return Some(hold);
     }
     // If a dead member leaves no quorum without this one, reads pause for these few seconds too.
-    let large = members.iter().filter(|m| is_healthy(m) && is_too_large(o, m));
+    let large = members.iter().filter(|m| is_healthy(m) && is_too_large(space, m));
     // One that lags may be receiving a snapshot. Before etcd 3.5.23 and 3.6.5, a defragmentation
     // at that moment corrupts it (etcd#20271).
     if let Some(plan) = next(members, large.clone().filter(|m| is_caught_up(m))) {
@@ -52,7 +69,7 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if large.count() > 0 {
         return Some(wait);
     }
-    if space.has_alarm_returned(alarmed, o.now) {
+    if space.has_alarm_returned(alarmed, now) {
         return Some(full(&format!(
             "all databases appear to be below their quota, but member {alarmed} raised its alarm \
              again less than 10 min after it was disarmed; compare its quota \
@@ -63,13 +80,17 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 }
 
 /// Whether a voter has been silent for longer than a defragmentation takes, or has no seat.
-fn is_long_down(o: &Observed, member: &ListedMember) -> bool {
-    let seat = seat_of(o, member);
-    seat.is_none_or(|s| s.down_since.is_some_and(|at| o.now.since(at) >= LONGEST_DEFRAGMENTATION))
+fn is_long_down(seats: &[Seat], member: &ListedMember, now: Timestamp) -> bool {
+    let is_long = |at| now.since(at) >= LONGEST_DEFRAGMENTATION;
+    seat_of(seats, member).is_none_or(|seat| seat.down_since.is_some_and(is_long))
 }
 
-fn describe(o: &Observed, member: &ListedMember) -> String {
-    let seat = seat_of(o, member);
+fn seat_of<'a>(seats: &'a [Seat], member: &ListedMember) -> Option<&'a Seat> {
+    seats.iter().find(|seat| member.peer_urls.contains(&seat.peer_url))
+}
+
+fn describe(seats: &[Seat], member: &ListedMember) -> String {
+    let seat = seat_of(seats, member);
     seat.map_or_else(|| format!("member {}", member.id), |s| format!("{} on {}", member.id, s.node))
 }
 
@@ -84,42 +105,47 @@ fn full(why: &str) -> Plan {
 }
 
 /// The hold for a database that defragmentation cannot bring below its quota.
-fn beyond_repair(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    let space = &o.space;
+fn beyond_repair(
+    space: &Space,
+    members: &[ListedMember],
+    seats: &[Seat],
+    now: Timestamp,
+) -> Option<Plan> {
     let answering =
         || members.iter().filter(|m| is_healthy(m)).filter_map(|m| Some((m, space.of(m.id)?)));
     // Its alarm would be raised again with the next write, whatever became of the others.
     if let Some((member, db)) = answering().find(|(_, db)| !db.fits(db.in_use)) {
+        let top = space.top_consumer.as_ref().map(|top| format!(", and the top consumer is {top}"));
         return Some(full(&format!(
-            "{} of the {} MiB of {} are in use even after compaction; delete data that is not \
-             needed",
-            db.in_use >> 20,
-            db.quota >> 20,
-            describe(o, member)
+            "{} of the {} of {} are in use even after compaction{}; delete data that is not needed",
+            Bytes(db.in_use),
+            Bytes(db.quota),
+            describe(seats, member),
+            top.unwrap_or_default()
         )));
     }
-    let is_large = |m: &&ListedMember| is_too_large(o, m);
+    let is_large = |m: &&ListedMember| is_too_large(space, m);
     if let Some(learner) = members.iter().filter(|m| m.is_learner).find(is_large) {
         return Some(full(&format!(
             "etcd cannot defragment a learner, and {} is one; run etcdctl member remove {}, and \
-             the operator adds a new one",
-            describe(o, learner),
+             a new one can be added afterwards",
+            describe(seats, learner),
             learner.id
         )));
     }
     let was_defragmented =
-        |m: &&ListedMember| space.was_defragmented_within(m.id, o.now, RETRY_AFTER);
+        |m: &&ListedMember| space.was_defragmented_within(m.id, now, RETRY_AFTER);
     if let Some(member) = members.iter().filter(is_large).find(was_defragmented) {
         return Some(full(&format!(
-            "{} was defragmented less than a minute ago, but is full again or did not shrink; the \
-             operator will retry; check its etcd's log, that its disk has space for a second copy \
+            "{} was defragmented less than a minute ago, but is full again or did not shrink; \
+             check its etcd's log, that its disk has space for a second copy \
              of the database, and which client writes so much",
-            describe(o, member)
+            describe(seats, member)
         )));
     }
     None
 }
 
-fn is_too_large(o: &Observed, member: &ListedMember) -> bool {
-    o.space.of(member.id).is_some_and(|db| !db.fits(db.size))
+fn is_too_large(space: &Space, member: &ListedMember) -> bool {
+    space.of(member.id).is_some_and(|db| !db.fits(db.size))
 }

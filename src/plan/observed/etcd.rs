@@ -54,6 +54,8 @@ pub struct ListedMember {
     pub is_learner: bool,
     /// Its health.
     pub health: EtcdHealth,
+    /// Whether its disk is slow. That does not make it unhealthy.
+    pub is_slow: bool,
 }
 
 /// The health that a member reports.

@@ -70,6 +70,8 @@ pub struct Observed {
     pub alarmed: Vec<MemberId>,
     /// The result of a recent comparison of the members' hashes.
     pub stores: Stores,
+    /// When this controller last transferred the leadership from a member with a slow disk.
+    pub leader_moved_at: Option<Timestamp>,
     /// The members' databases.
     pub space: Space,
     /// The input of the rules in [`crate::kubeadm`].

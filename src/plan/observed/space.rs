@@ -47,6 +47,8 @@ pub struct Space {
     pub disarmed: Vec<(MemberId, Timestamp)>,
     /// Whether this controller has compacted all members that respond.
     pub is_compacted: bool,
+    /// What takes the most room, as a part of a sentence, if that has been measured.
+    pub top_consumer: Option<String>,
 }
 
 impl Space {

@@ -9,6 +9,8 @@ pub struct MemberSettings<S> {
     pub ordered: S,
     /// The settings with which its etcd runs, if its keeper reports them.
     pub running: Option<S>,
+    /// Whether the CA on its node has been renewed since its etcd loaded it.
+    pub has_old_ca: bool,
     /// The restart in its order.
     pub restart: RestartRequest,
     /// Whether its keeper has read the latest order.
@@ -42,6 +44,8 @@ impl<S: PartialEq> MemberSettings<S> {
             None if self.is_etcd_running => RunsWith::Unknown,
             Some(_) if self.restart == RestartRequest::Open => RunsWith::UnderWay,
             Some(running) if may_restart && *running != self.ordered => RunsWith::UnderWay,
+            Some(_) if self.has_old_ca && may_restart => RunsWith::UnderWay,
+            Some(_) if self.has_old_ca => RunsWith::Outdated,
             Some(running) if running == wanted => RunsWith::Current,
             // An older keeper ignores settings that it does not know, so no restart would help.
             Some(_)

@@ -8,7 +8,7 @@ use crate::membership::{evict, replace, scale_up};
 use crate::rollout::{keeper_upgrade, restart};
 use crate::{HoldReason, Observed, Plan, kubeadm};
 
-const STEP_RULES: [StepRule; 24] = [
+const STEP_RULES: [StepRule; 25] = [
     Decides(paused),
     Decides(kubeadm::preflight::before_etcd),
     Decides(etcd_unreachable),
@@ -34,6 +34,7 @@ const STEP_RULES: [StepRule; 24] = [
     Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
+    Decides(leader::slow_disk),
     Decides(kubeadm::defragment),
     // These holds must not block a keeper upgrade, which may resolve them.
     Defers(kubeadm::takeover::plan, |reason, _| {

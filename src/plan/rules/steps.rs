@@ -15,7 +15,7 @@ use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, WaitFor, pivot};
 pub const SIZES: RangeInclusive<u32> = 1..=9;
 
 /// All step rules, in the order in which they are tried.
-const STEP_RULES: [StepRule; 27] = [
+const STEP_RULES: [StepRule; 28] = [
     Decides(pivot::removal::in_flight),
     Decides(invalid_size),
     Decides(paused),
@@ -42,6 +42,7 @@ const STEP_RULES: [StepRule; 27] = [
     Defers(restart::plan, |_, members| members.iter().all(is_healthy)),
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy.
+    Decides(leader::slow_disk),
     Defers(keeper_upgrade::plan, |_, _| true),
     UnlessDeferred(restart::remaining),
     Decides(defragment::plan),

@@ -45,3 +45,43 @@ fn everything_else_comes_first() {
     o.spec.size = 1;
     assert_ne!(plan(&o), Plan::Do(Step::MoveLeader { from: id(1), to: id(3) }));
 }
+
+/// Three voters, the first leads; these have a slow disk.
+fn slow(slow: &[usize]) -> Observed {
+    let mut o = named(1);
+    o.spec.leader = None;
+    slow.iter().for_each(|n| member(&mut o, *n).is_slow = true);
+    o
+}
+
+#[test]
+fn the_leadership_leaves_the_only_slow_disk_once_in_five_minutes() {
+    does(&slow(&[1]), Step::MoveLeader { from: id(1), to: id(2) });
+    for others in [&[2][..], &[1, 2], &[1, 2, 3]] {
+        assert_eq!(plan(&slow(others)), Plan::Done, "{others:?}");
+    }
+    let after = |millis| plan(&Observed { leader_moved_at: Some(NOW - ms(millis)), ..slow(&[1]) });
+    assert_eq!(after(299_000), Plan::Done);
+    assert_eq!(after(300_000), plan(&slow(&[1])));
+}
+
+#[test]
+fn nothing_hands_the_leadership_to_a_slow_disk() {
+    let mut o = slow(&[2]);
+    o.spec.leader = Some(name(2));
+    assert_eq!(plan(&o), Plan::Done, "the annotation");
+
+    let mut o = slow(&[2]);
+    o.seats[0].runs_with = RunsWith::Outdated;
+    o.all_relayed = true;
+    member(&mut o, 3).health = lagging(50, Some(50));
+    does(&o, Step::MoveLeader { from: id(1), to: id(3) });
+
+    let fragmented = |mut o: Observed| {
+        o.space.databases =
+            vec![crate::Database { member: id(1), size: 1 << 30, in_use: 1, quota: 8 << 30 }];
+        Observed { all_relayed: true, ..o }
+    };
+    does(&fragmented(slow(&[2])), Step::MoveLeader { from: id(1), to: id(3) });
+    assert_eq!(plan(&fragmented(slow(&[2, 3]))), Plan::Done);
+}

@@ -10,6 +10,7 @@ fn voters(healthy: usize, down: usize) -> Vec<ListedMember> {
     (1..=healthy + down)
         .map(|n| ListedMember {
             id: id(n),
+            is_slow: false,
             name: format!("cp{n}-1"),
             peer_urls: vec![url(n)],
             is_learner: false,
@@ -22,6 +23,7 @@ fn voters(healthy: usize, down: usize) -> Vec<ListedMember> {
 fn and_a_learner(mut members: Vec<ListedMember>, health: EtcdHealth) -> Vec<ListedMember> {
     members.push(ListedMember {
         id: LEARNER,
+        is_slow: false,
         name: String::new(),
         peer_urls: vec![url(9)],
         is_learner: true,

@@ -3,7 +3,7 @@
 //! A member is *fit* once it answers a probe, a linearizable read, with a revision that is not
 //! behind. It becomes unfit on an error, or when it is silent while another member keeps answering.
 //! Slowness alone is no reason: moving voids the writes in flight, which would only add to an
-//! overload. Times are measured from any fixed moment.
+//! overload. Only a member whose disk the controller reports as slow is avoided. Times are measured from any fixed moment.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -56,6 +56,7 @@ struct Voter {
 pub struct Router {
     node: String,
     own: Option<MemberId>,
+    avoided: Vec<MemberId>,
     voters: BTreeMap<MemberId, Voter>,
     home: Option<MemberId>,
     revision: i64,
@@ -66,7 +67,13 @@ impl Router {
     /// start elsewhere.
     #[must_use]
     pub fn new(node: &str) -> Self {
-        Self { node: node.to_owned(), own: None, voters: BTreeMap::new(), home: None, revision: 0 }
+        let (node, avoided, voters) = (node.to_owned(), Vec::new(), BTreeMap::new());
+        Self { node, own: None, avoided, voters, home: None, revision: 0 }
+    }
+
+    /// The members that are the home only if no other is fit.
+    pub fn avoid(&mut self, members: impl IntoIterator<Item = MemberId>) {
+        self.avoided = members.into_iter().collect();
     }
 
     /// The voters in the newest linearizable member list, and the one on this node.
@@ -122,12 +129,10 @@ impl Router {
         }
         let fit_for = |id: &MemberId| Some(now.saturating_sub(self.voters.get(id)?.fit_since?));
         let is_fit = |id: &MemberId| fit_for(id).is_some();
-        let best = self
-            .voters
-            .keys()
-            .copied()
-            .filter(is_fit)
-            .max_by_key(|id| (Some(*id) == self.own, self.rank(*id)));
+        let best =
+            self.voters.keys().copied().filter(is_fit).max_by_key(|id| {
+                (!self.avoided.contains(id), Some(*id) == self.own, self.rank(*id))
+            });
         let returning = best.filter(|best| fit_for(best) >= Some(RETURN_AFTER));
         self.home = returning.or(self.home.filter(is_fit)).or(best);
         self.home

@@ -128,6 +128,7 @@ impl Server {
         {
             return local::splice(&self.upstream, member, tls).await;
         }
+        let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
         // The client is authenticated, so h2's limits against floods would only close the
         // connections of a busy API server.
         let handshake = h2::server::Builder::new()
@@ -137,7 +138,9 @@ impl Server {
             .handshake(tls);
         let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
         self.upstream.metrics.connections.inc();
-        let _counted = is_api_servers_port.then(|| self.upstream.clients.connections.add());
+        let _counted =
+            is_api_servers_port.then(|| self.upstream.clients.connected(certificate.as_deref()));
+        drop(certificate);
         let closing = CancellationToken::new();
         let origin = Origin { closing: closing.clone(), is_api_servers_port };
         let mut turn = std::pin::pin!(async {

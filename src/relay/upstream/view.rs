@@ -246,6 +246,7 @@ impl View {
     }
 
     pub(super) fn route(&mut self) -> Route {
+        self.router.avoid(self.config.avoid.iter().filter_map(|id| id.parse().ok()));
         let home = self.router.home(self.started.elapsed());
         let is_fit = |link: &&Arc<Link>| {
             self.is_ours(link) && self.router.fit().any(|member| member == link.member)

@@ -6,3 +6,4 @@ mod fifty_clusters;
 mod manual_baseline;
 mod many_nodes;
 mod relay;
+mod slow_disk;

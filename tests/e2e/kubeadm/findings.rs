@@ -3,7 +3,7 @@
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::node;
 
-use crate::support::runbook::Runbook;
+use crate::support::on_node::doctor;
 use crate::support::{Fixture, space, text_of};
 
 /// Runs a check that must fail and print these texts.
@@ -25,9 +25,8 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
     let shell = |script: &str| node::exec(node, &["sh", "-ec", script]).unwrap();
 
     space::fill(&fixture);
-    assert_finds(&fixture, &["NOSPACE", "alarm disarm"]);
-    let page = Runbook::page(&fixture, "../kubeadm.md").section("If etcd is out of space");
-    page.run_all(node, &[("/etc/kubernetes/pki", "/etc/kubernetes/ssl")]).unwrap();
+    assert_finds(&fixture, &["NOSPACE", "etcd-operator doctor --fix"]);
+    assert_eq!(doctor(node, &fixture, &["--fix", "--yes"]).0, 0);
 
     // The kubelet may restart etcd when a copy comes or goes, which is slow without an API.
     shell("cd /etc/kubernetes/manifests; cp etcd.yaml etcd.yaml.bak");

@@ -1,6 +1,7 @@
 //! Clusters that kubeadm has made: adoption, release, and all that happens between the two.
 
 mod adopt_and_release;
+mod bad_day;
 mod by_hand;
 mod certificates;
 mod cluster_api;

@@ -37,7 +37,7 @@ fn look_around(fixture: &Fixture, node: &Node) {
     let inspected = on_node("README.md", &format!("/{OPERATOR}/bin/keeper recover inspect"));
     assert!(inspected.contains("quorum"), "{inspected}");
     let sizes = on_node("disk-full.md", &format!("du -xh --max-depth=2 /var/lib/etcd /{OPERATOR}"));
-    assert!(sizes.contains("/var/lib/etcd/member") && sizes.contains("/backups"), "{sizes}");
+    assert!(sizes.contains("/var/lib/etcd/member") && sizes.contains("kube-etcd/bin"), "{sizes}");
     let expiry = on_node("certificates-expired.md", "kubeadm certs check-expiration");
     assert!(expiry.contains("etcd-server"), "{expiry}");
 

@@ -11,7 +11,7 @@ use super::objects::NAMESPACE;
 
 impl Fixture {
     /// An object in the datastore's namespace, or `Null` if there is none.
-    pub(super) fn read(&self, kind: &str, name: &str) -> etcd_operator_bed::Result<Value> {
+    pub(crate) fn read(&self, kind: &str, name: &str) -> etcd_operator_bed::Result<Value> {
         let kubeconfig = self.bed.layout.kubeconfig();
         let get = |path: String| block_on(etcd_operator_witness::get(&kubeconfig, &path)).ok();
         // Everything else is left to kubectl, which knows all kinds and retries a broken request.
@@ -23,7 +23,7 @@ impl Fixture {
     }
 
     /// Calls the member at this endpoint with the bed's client certificate.
-    pub(super) fn call_etcd<T>(
+    pub(crate) fn call_etcd<T>(
         &self,
         endpoint: &str,
         call: impl AsyncFnOnce(EtcdClient) -> T,

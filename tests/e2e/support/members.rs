@@ -76,7 +76,7 @@ impl Fixture {
     }
 
     /// The client URLs of all possible seats.
-    pub(super) fn endpoints(&self) -> Vec<String> {
+    pub(crate) fn endpoints(&self) -> Vec<String> {
         self.bed.options().all().iter().map(|n| n.url(2379)).collect()
     }
 

@@ -66,3 +66,19 @@ pub fn until_keeper_reports(node: &Node, fixture: &Fixture, reason: &str) {
         is_fresh() && keeper_state(node, fixture)["reason"] == reason
     });
 }
+
+/// Runs `doctor` on a running node, as a binary that was just copied there. Returns its exit code and
+/// its output.
+#[must_use]
+pub fn doctor(node: &Node, fixture: &Fixture, args: &[&str]) -> (i32, String) {
+    let layout = &fixture.bed.layout;
+    if !layout.shared().join("etcd-operator").exists() {
+        std::fs::copy(layout.bin("etcd-operator"), layout.shared().join("etcd-operator")).unwrap();
+    }
+    let (mut command, started) = (node::inside(node).unwrap(), std::time::Instant::now());
+    let out =
+        command.args(["/run/bed/shared/etcd-operator", "doctor"]).args(args).output().unwrap();
+    let seconds = started.elapsed().as_secs_f32();
+    println!("--- {}: doctor {} ({seconds:.1} s)\n{}", node.name, args.join(" "), text_of(&out));
+    (out.status.code().unwrap(), text_of(&out))
+}

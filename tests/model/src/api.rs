@@ -95,6 +95,7 @@ impl SeatObject {
             running: self.runs_with,
             restart,
             // The keeper's delay in reading its order is not modelled.
+            has_old_ca: false,
             is_order_read: true,
             is_etcd_running: self.runs_with.is_some(),
             is_keeper_current: true,

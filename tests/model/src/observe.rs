@@ -142,6 +142,7 @@ pub fn observe(
         learners_at_once: world.raft.max_learners,
         alarmed: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
+        leader_moved_at: None,
         space: etcd_operator_plan::Space::default(),
     };
     Some(Observation { observed, version: api.version, faults_seen: world.trace.faults })
@@ -249,6 +250,7 @@ fn etcd(world: &World, controller: &mut Controller, visibility: &Visibility) -> 
         }
         ListedMember {
             id: listed.id,
+            is_slow: false,
             name: listed.name.clone(),
             peer_urls: vec![listed.peer_url.clone()],
             is_learner: listed.learner,

@@ -1,6 +1,6 @@
 //! The warnings of `status`: what needs attention, even if etcd is healthy.
 
-use std::time::Duration;
+use std::collections::BTreeSet;
 
 use etcd_operator_api::cluster::EtcdClusterStatus;
 use etcd_operator_api::condition::{Condition, ConditionType};
@@ -8,6 +8,8 @@ use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_controller::BackupReason;
+use etcd_operator_plan::diagnosis::node::{expires_soon, renewal};
+use etcd_operator_plan::diagnosis::{Signer, fixed_in};
 use etcd_operator_types::url::canonical;
 use etcd_operator_types::{EtcdVersion, Timestamp};
 use kube::ResourceExt as _;
@@ -16,10 +18,6 @@ use serde::Serialize;
 use super::overview::Certificate;
 use crate::links::BACKUP;
 use crate::mode::Mode;
-
-/// A certificate that expires sooner was not renewed in time. The alert EtcdCertificateExpires has
-/// the same limit.
-const EXPIRY_WARNING: Duration = Duration::from_secs(60 * 24 * 3600);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Notice {
@@ -41,7 +39,9 @@ impl Notice {
 pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> Vec<Notice> {
     let is_unhealthy = |condition: &&Condition| match condition.type_.parse() {
         Ok(ConditionType::Degraded) => condition.status != "False",
-        Ok(ConditionType::Available | ConditionType::KeepersCurrent) => condition.status != "True",
+        Ok(ConditionType::Available | ConditionType::KeepersCurrent | ConditionType::DisksFast) => {
+            condition.status != "True"
+        }
         _ => false,
     };
     let notice = |condition: &Condition| Notice {
@@ -127,26 +127,31 @@ fn api_server_advice(
     }
 }
 
-pub(super) fn expiry(certificate: &Certificate, now: Timestamp) -> Option<Notice> {
-    let Certificate { node, usage, expires } = certificate;
-    (Timestamp::parse(expires)? < now + EXPIRY_WARNING).then(|| Notice {
-        subject: format!("{usage} certificate of {node}"),
-        reason: "EtcdCertificateExpires".into(),
-        message: format!("expires at {expires} and should have been renewed by now"),
-    })
+/// The first to expire for each way to renew them. `all` is in order of expiry.
+pub(super) fn expiries(mode: Mode, all: &[Certificate], now: Timestamp) -> Vec<Notice> {
+    let mut seen = BTreeSet::new();
+    let notice = |Certificate { node, usage, expires }: &Certificate| {
+        let signer = match *usage {
+            "ca" => Signer::Itself,
+            _ if !mode.manages_certificates => Signer::Kubeadm(usage),
+            "apiserver" | "apiserver-etcd-client" => Signer::Other,
+            _ => Signer::Operator,
+        };
+        let next = renewal(signer, if usage.starts_with("apiserver") { usage } else { "all" });
+        (expires_soon(Timestamp::parse(expires)?, now) && seen.insert(next.clone())).then(|| {
+            Notice {
+                subject: format!("{usage} certificate of {node}"),
+                reason: "EtcdCertificateExpires".into(),
+                message: format!("expires at {expires}; {next}"),
+            }
+        })
+    };
+    all.iter().filter_map(notice).collect()
 }
-
-/// The first patch releases in which a watch that changes members cannot go backwards (etcd#20221),
-/// and a defragmentation cannot corrupt a member that receives a snapshot (etcd#20271).
-const FIXED_VERSIONS: [EtcdVersion; 2] = [EtcdVersion::new(3, 5, 23), EtcdVersion::new(3, 6, 5)];
 
 pub(super) fn old_etcd(mode: Mode, status: &EtcdClusterStatus) -> Option<Notice> {
     let versions = status.member_states.iter().filter_map(|it| EtcdVersion::parse(&it.version));
-    let outdated = versions.filter_map(|runs| {
-        let fixed =
-            FIXED_VERSIONS.into_iter().find(|it| it.minor() == runs.minor() && runs < *it)?;
-        Some((runs, fixed))
-    });
+    let outdated = versions.filter_map(|runs| fixed_in(&runs).map(|fixed| (runs, fixed)));
     let (runs, fixed) = outdated.min()?;
     let means = mode.etcd_upgraded_with;
     Some(Notice {

@@ -85,7 +85,7 @@ pub(super) struct Backup {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Certificate {
     pub(super) node: String,
-    /// peer, server or client.
+    /// ca, peer, server, client, apiserver or apiserver-etcd-client.
     pub(super) usage: &'static str,
     /// RFC 3339.
     #[serde(rename = "ends")]
@@ -102,7 +102,7 @@ impl Observed {
         let mut notices = notices::conditions(&status, &message);
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
-        notices.extend(certificates.first().and_then(|first| notices::expiry(first, self.now)));
+        notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));
         notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
         notices.extend(backup.is_none().then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));

@@ -8,7 +8,7 @@ use etcd_operator_api::relay::RelaySpec;
 use etcd_operator_plan::rollout::relay;
 use etcd_operator_types::{PivotPhase, url};
 
-use crate::cluster::observe::relays;
+use crate::cluster::observe::{maintenance, relays};
 use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::Result;
@@ -68,6 +68,7 @@ fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
         cluster_id,
         lineage: view.status.lineage.max(1),
         endpoints: endpoints.into_iter().collect(),
+        avoid: maintenance::avoided(view).iter().map(ToString::to_string).collect(),
         binary: None,
     })
 }

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_plan::maintenance::COMPACTION_COMMITS;
 use etcd_operator_types::MemberId;
 use futures::future::join_all;
 
@@ -15,10 +16,6 @@ use crate::state::{Compaction, Connections, Listed, Maintenance};
 /// How long a reconcile waits for etcd, which is less than an intent's lifetime. etcd goes on
 /// afterwards.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the same compaction is requested. Each call commits, and freed pages count as unused
-/// only after that many commits: bbolt keeps them for open reads (`freePages`), and etcd reports
-/// the previous commit's count (`backend.begin`). During an alarm nothing else commits.
-const COMMITS: usize = 4;
 
 /// Compacts all but the current revisions. No write has passed since the alarm, so watchers are up
 /// to date and only paginated lists start over. The API servers' own compaction is a put, and is
@@ -40,7 +37,7 @@ pub(super) async fn compact(
     };
     let urls: Vec<&str> = voters.iter().filter_map(|member| member.client_url()).collect();
     let clients = connections.clients(&urls).await?;
-    for _ in 0..COMMITS {
+    for _ in 0..COMPACTION_COMMITS {
         for result in join_all(clients.iter().map(|client| client.compact(revision, TIMEOUT))).await
         {
             if applied("Compact", result)? == Applied::NotYet {

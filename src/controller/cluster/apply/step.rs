@@ -28,6 +28,13 @@ pub(super) async fn run(
         state.membership.lost_at = Some(view.now);
     }
     let result = dispatch(context, view, state, step).await;
+    // Only a transfer off a slow disk starts the cooldown, and a failed one may have taken effect.
+    if let Step::MoveLeader { from, .. } = step
+        && crate::cluster::observe::maintenance::slow_members(view).contains(from)
+        && !matches!(result, Ok(Applied::NotYet))
+    {
+        state.maintenance.repairs.leader_moved_at = Some(view.now);
+    }
     let outcome = match &result {
         Ok(Applied::Done) => "done",
         Ok(Applied::NotYet) => "not_yet",

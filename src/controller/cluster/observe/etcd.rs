@@ -7,10 +7,11 @@ use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{Member, Members};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_plan::{Etcd, EtcdHealth, ListedMember, Unreachable};
-use etcd_operator_types::{ClusterId, url};
+use etcd_operator_types::{ClusterId, MemberId, url};
 use futures::future::join_all;
 use kube::{Resource as _, ResourceExt as _};
 
+use super::maintenance;
 use crate::cluster::view::View;
 use crate::error::{CaError, ReadError};
 use crate::objects::MemberExt as _;
@@ -122,7 +123,8 @@ pub(crate) async fn holds(etcd: &dyn Endpoint, cluster: &EtcdCluster, text: &str
 pub(super) fn members(view: &View, health: &Health) -> Etcd {
     let error = match &view.etcd {
         Ok(reading) => {
-            let members = reading.members.iter().map(|member| listed(member, health)).collect();
+            let slow = maintenance::slow_members(view);
+            let members = reading.members.iter().map(|it| listed(it, health, &slow)).collect();
             return Etcd::Known { cluster: reading.cluster_id, members };
         }
         Err(error) => error,
@@ -146,13 +148,14 @@ pub(super) fn members(view: &View, health: &Health) -> Etcd {
     Etcd::Unknown { why, cause }
 }
 
-fn listed(member: &Listed, health: &Health) -> ListedMember {
+fn listed(member: &Listed, health: &Health, slow: &[MemberId]) -> ListedMember {
     let lag = health.lag(member.id).map_or((u64::MAX, None), |lag| (lag.entries, lag.previous));
     ListedMember {
         id: member.id,
         name: member.name.clone(),
         peer_urls: member.peer_urls.clone(),
         is_learner: member.is_learner,
+        is_slow: slow.contains(&member.id),
         health: match &member.status {
             None => EtcdHealth::Unknown,
             Some(status) if !status.is_healthy() => EtcdHealth::Unhealthy,
@@ -167,7 +170,7 @@ mod tests {
     fn an_adopted_member_is_known_by_its_own_address_alone() {
         let urls = ["127.0.0.1", "192.0.2.1", "cp1"].map(|host| format!("https://{host}:2379"));
         let mut member = super::Member {
-            id: etcd_operator_types::MemberId(1),
+            id: super::MemberId(1),
             name: "cp1".into(),
             peer_urls: vec!["https://192.0.2.1:2380".into()],
             client_urls: urls.to_vec(),

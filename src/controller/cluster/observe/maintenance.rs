@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_api::cluster::Defragment;
-use etcd_operator_api::member::Role;
+use etcd_operator_api::member::{EtcdMember, Role, TopConsumer};
 use etcd_operator_etcd::client::MemberStatus;
+use etcd_operator_etcd::usage::{Group, Share};
 use etcd_operator_plan::maintenance::comparison::Comparison;
 use etcd_operator_plan::{self as plan, Database, Space, Stores};
 use etcd_operator_types::{MemberId, Timestamp, names};
@@ -95,7 +96,37 @@ pub(crate) fn space(view: &View, state: &Maintenance) -> Space {
         full: full(view),
         disarmed: state.repairs.disarmed.iter().map(|(id, at)| (*id, *at)).collect(),
         is_compacted: state.compaction.as_ref().is_some_and(is_recent),
+        top_consumer: top_consumer(view).map(|top| {
+            let (keys, live_bytes) = (bytes(top.keys), bytes(top.bytes));
+            let (resource, namespace) = (top.resource.clone(), top.namespace.clone());
+            Group { resource, namespace, share: Share { keys, live_bytes, ..Share::default() } }
+                .to_string()
+        }),
     }
+}
+
+/// The largest that a healthy member's agent reports.
+pub(crate) fn top_consumer(view: &View) -> Option<&TopConsumer> {
+    let healthy = view.seats().into_iter().filter(|member| view.is_healthy(member));
+    healthy.filter_map(|it| it.status.as_ref()?.top_consumer.as_ref()).max_by_key(|top| top.bytes)
+}
+
+/// The members with a slow disk, each with its mean sync time in milliseconds. The report of a node
+/// that is down is outdated.
+pub(crate) fn slow_disks(view: &View) -> Vec<(&EtcdMember, i64)> {
+    let present = view.seats().into_iter().filter(|it| !view.is_away(&it.spec.node_name));
+    present.filter_map(|member| Some((member, member.status.as_ref()?.slow_sync_ms?))).collect()
+}
+
+pub(crate) fn slow_members(view: &View) -> Vec<MemberId> {
+    slow_disks(view).into_iter().filter_map(|(member, _)| view.ordered_id(member)).collect()
+}
+
+/// The members that the relays should avoid. If all voters are slow, no other would be faster.
+pub(crate) fn avoided(view: &View) -> Vec<MemberId> {
+    let slow = slow_members(view);
+    let has_fast = view.listed().iter().any(|it| !it.is_learner && !slow.contains(&it.id));
+    if has_fast { slow } else { Vec::new() }
 }
 
 /// A time in the future was written by a clock that was ahead, and would count for too long.

@@ -165,6 +165,7 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         all_relayed: relays::serving_all(view).is_some(),
         alarmed: maintenance::corrupt(view),
         stores: maintenance::stores(view, &state.maintenance),
+        leader_moved_at: state.maintenance.repairs.leader_moved_at,
         space,
         kubeadm: kubeadm::observed(view, lifecycle, args.roll_out.settle),
     }

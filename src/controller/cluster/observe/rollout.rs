@@ -31,6 +31,7 @@ pub(crate) fn settings(member: &EtcdMember, binary: &KeeperBinary) -> MemberSett
     MemberSettings {
         ordered: desired::ordered_settings(member),
         running: desired::running_settings(member),
+        has_old_ca: member.status.as_ref().is_some_and(|it| it.certificates_in_use.ca_renewed),
         restart: match order.and_then(|order| order.restart.as_ref()) {
             None => RestartRequest::None,
             Some(_) if open_restart(member).is_some() => RestartRequest::Open,

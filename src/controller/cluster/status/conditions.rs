@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 
 use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
-use crate::cluster::observe::rollout;
+use crate::cluster::observe::{maintenance, rollout};
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
 
@@ -73,6 +73,11 @@ pub(super) fn record(
         Conditions { all: &mut all, now: view.now, generation: status.observed_generation };
     record_health(view, observed, plan, status, &mut conditions);
     conditions.unless(Type::MembersReconciled, &node_problems(view), Reason::NodeProblem);
+    let slow = |(member, ms): (&EtcdMember, i64)| {
+        format!("the disk of {} takes about {ms} ms for a sync", member.spec.node_name)
+    };
+    let slow = Vec::from_iter(maintenance::slow_disks(view).into_iter().map(slow));
+    conditions.unless(Type::DisksFast, &slow, Reason::SlowDisk);
     kubeadm::record_condition(observed, &mut conditions);
     let ignored = view.cluster.spec.ignored_fields().join(", ");
     if ignored.is_empty() {

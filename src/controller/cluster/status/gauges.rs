@@ -5,6 +5,7 @@ use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_pki as pki;
 use etcd_operator_plan::{Etcd, Observed, Tolerance};
 
+use crate::cluster::observe::maintenance;
 use crate::cluster::view::View;
 use crate::metrics::{self as gauge, Gauge, Sample, seconds_of};
 use crate::state::{Health, Listed, Reported};
@@ -44,7 +45,21 @@ pub(super) fn samples(
         all.push(sample(&gauge::HOLD_SINCE, labels, seconds_of(since)));
     }
     all.extend(of_nodes(view));
+    all.extend(of_disks(view));
     all
+}
+
+#[expect(clippy::cast_precision_loss, reason = "sizes and times are exact up to 2^53")]
+fn of_disks(view: &View) -> Vec<Sample> {
+    let slow = maintenance::slow_disks(view).into_iter().map(|(member, ms)| {
+        sample(&gauge::SLOW_SYNC, vec![("node", member.spec.node_name.clone())], ms as f64 / 1000.0)
+    });
+    let top = maintenance::top_consumer(view).map(|top| {
+        let labels =
+            vec![("resource", top.resource.clone()), ("in_namespace", top.namespace.clone())];
+        sample(&gauge::TOP_CONSUMER, labels, top.bytes as f64)
+    });
+    slow.chain(top).collect()
 }
 
 fn sample(gauge: &'static Gauge, labels: Vec<(&'static str, String)>, value: f64) -> Sample {

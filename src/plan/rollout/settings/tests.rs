@@ -12,6 +12,7 @@ fn member(ordered: u8, restart: RestartRequest, running: Option<u8>) -> MemberSe
         ordered,
         running,
         restart,
+        has_old_ca: false,
         is_order_read: true,
         is_etcd_running: running.is_some(),
         is_keeper_current: true,
@@ -94,4 +95,11 @@ fn a_full_database_refuses_only_a_lower_quota() {
         assert_contains(quota_conflict(1000, &[Some(1000), current], 901), "901 bytes");
         assert_contains(quota_conflict(1000, &[current], 901), "raise the quota");
     }
+}
+
+#[test]
+fn a_member_with_the_ca_from_before_its_renewal_is_restarted() {
+    let old = |restart| MemberSettings { has_old_ca: true, ..member(OLD, restart, Some(OLD)) };
+    assert_eq!(old(RestartRequest::Done).runs_with(&OLD), RunsWith::Outdated);
+    assert_eq!(old(RestartRequest::Open).runs_with(&OLD), RunsWith::UnderWay);
 }

@@ -57,6 +57,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         learners_at_once: 1,
         alarmed: Vec::new(),
         stores: plan::Stores::Compared { same, other: Vec::new(), down: Vec::new() },
+        leader_moved_at: None,
         space: plan::Space::default(),
     }
 }
@@ -108,6 +109,7 @@ fn member(cluster: &Cluster, index: usize, node: &Node) -> plan::ListedMember {
     let healthy = EtcdHealth::Healthy { is_leader: cluster.leader == index, lag: (0, Some(0)) };
     plan::ListedMember {
         id: node.id,
+        is_slow: false,
         name: name(index).to_string(),
         peer_urls: vec![url(index)],
         is_learner: false,

@@ -1,0 +1,39 @@
+//! The errors of `doctor`. All of them exit with code 1.
+
+use std::io;
+use std::path::PathBuf;
+
+use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_tls::TlsError;
+
+use crate::runtime::CommandError;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum DoctorError {
+    #[error("{flag} {path}: {source}")]
+    File { flag: &'static str, path: PathBuf, source: io::Error },
+    #[error("--cacert, --cert and --key: {0}")]
+    Tls(#[from] TlsError),
+    #[error("a client certificate needs both --cert and --key")]
+    IncompleteTls,
+    #[error("--user needs a password: give --user NAME:PASSWORD, or --password")]
+    NoPassword,
+    #[error("--dead: there is no member {name}; the members are: {members}")]
+    NoSuchMember { name: String, members: String },
+    #[error("--dead: {0} is the name of several members; give its ID")]
+    Ambiguous(String),
+    #[error("nothing was changed: {0}")]
+    Refused(String),
+    #[error("nothing was changed, because the snapshot failed: {0}; try another --snapshot-dir")]
+    Snapshot(#[from] etcd_operator_backup::Error),
+    #[error("the repair has stopped: {0}")]
+    Stopped(String),
+    #[error("the repair has stopped: {0}; it is safe to run this again")]
+    Etcd(#[from] EtcdError),
+}
+
+impl CommandError for DoctorError {
+    fn exit_code(&self) -> u8 {
+        1
+    }
+}

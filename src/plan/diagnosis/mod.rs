@@ -1,0 +1,115 @@
+//! What is wrong with an etcd, and what can be done about it (see `docs/doctor.md`).
+//!
+//! `doctor` applies all of these rules, to any etcd. `kubectl etcd status` and `adopt --check` apply
+//! those for which they have the facts. An administrator may follow the advice to the letter, so it
+//! never removes a member that may be running, and never deletes data.
+
+mod facts;
+pub(crate) mod members;
+pub mod node;
+pub mod repair;
+pub(crate) mod space;
+
+use std::fmt;
+
+pub use facts::{Certificate, Disk, Facts, Listing, Member, Node, Signer};
+pub use members::fixed_in;
+pub use repair::Repair;
+use strum::{Display, VariantArray};
+
+/// Something that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Finding {
+    /// What kind of problem it is.
+    pub problem: Problem,
+    /// How urgent it is.
+    pub severity: Severity,
+    /// What was observed.
+    pub evidence: String,
+    /// What the administrator should do.
+    pub next: String,
+    /// What `doctor --fix` does about it.
+    pub repair: Option<Repair>,
+}
+
+/// The kinds of findings. The names are part of `doctor -o json`, and `docs/doctor.md` explains
+/// each. Causes come before their effects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, VariantArray)]
+#[allow(missing_docs, reason = "the manual documents them")]
+pub enum Problem {
+    CertificateExpires,
+    DiskFull,
+    NotRunning,
+    QuorumLost,
+    Unreachable,
+    NoSpace,
+    Corrupt,
+    MemberDown,
+    MemberNeverStarted,
+    WrongPeerUrl,
+    MemberLags,
+    NearQuota,
+    UnusedPages,
+    SlowDisk,
+    SlowLink,
+    FrequentElections,
+    ClockSkew,
+    DuplicateManifest,
+    KnownBug,
+    NoBackup,
+}
+
+/// How urgent a finding is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display)]
+pub enum Severity {
+    /// etcd does not serve, or one more failure will stop it.
+    Critical,
+    /// It serves, but is degraded or heading for an outage.
+    Warning,
+    /// It is healthy.
+    Advice,
+}
+
+impl Finding {
+    fn new(
+        problem: Problem,
+        severity: Severity,
+        evidence: String,
+        next: impl Into<String>,
+    ) -> Self {
+        Self { problem, severity, evidence, next: next.into(), repair: None }
+    }
+
+    fn with(self, repair: Option<Repair>) -> Self {
+        Self { repair, ..self }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}; {}", self.evidence, self.next)
+    }
+}
+
+/// The advice for what the operator handles in a cluster that it runs.
+const LEFT_TO_OPERATOR: &str =
+    "the operator runs this cluster and handles this; see `kubectl etcd status`";
+
+/// All findings, the most urgent first.
+#[must_use]
+pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    let mut all =
+        [node::findings(facts), members::findings(facts), space::findings(facts)].concat();
+    for finding in &mut all {
+        if facts.is_managed && finding.repair.is_some() {
+            finding.next = LEFT_TO_OPERATOR.into();
+        }
+        // Without a quorum, nothing can be changed, nor is it known what would be safe.
+        finding.repair.take_if(|_| facts.is_managed || facts.listing != Listing::Linearizable);
+    }
+    all.sort_by_key(|finding| (finding.severity, finding.problem));
+    all
+}
+
+#[cfg(test)]
+mod tests;

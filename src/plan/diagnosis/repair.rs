@@ -1,0 +1,161 @@
+//! The repairs of `doctor --fix`. Each is a series of steps, and the cluster is observed again
+//! before every one. They are the operator's own rules, on a cluster without seats.
+
+use etcd_operator_types::{Bytes, MemberId};
+
+use super::node::LOG_RESERVE;
+use super::{Facts, Listing, members};
+use crate::base::is_caught_up;
+use crate::maintenance::{defragment, leader, nospace};
+use crate::{Plan, Step};
+
+/// A repair. They are carried out in this order.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[allow(missing_docs, reason = "the same fields recur")]
+pub enum Repair {
+    /// Lists a member with the peer URL at which it listens.
+    UpdatePeerUrl { member: MemberId, url: String },
+    /// Removes a member whose machine is dead.
+    Remove { member: MemberId },
+    /// Compacts, defragments and disarms the alarm NOSPACE.
+    FreeSpace,
+    /// Defragments these members.
+    Defragment { members: Vec<MemberId> },
+    /// Moves the leadership off a slow disk.
+    MoveLeader,
+}
+
+/// What a repair does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the same fields recur")]
+pub enum Action {
+    /// `MemberUpdate`. It is rolled back if the cluster does not serve afterwards.
+    UpdatePeerUrl { member: MemberId, url: String },
+    /// `MemberRemove`.
+    Remove { member: MemberId },
+    /// Compacts the old revisions away.
+    Compact,
+    /// Defragments a member.
+    Defragment { member: MemberId },
+    /// Disarms a member's NOSPACE alarm.
+    Disarm { member: MemberId },
+    /// Transfers the leadership.
+    MoveLeader { from: MemberId, to: MemberId },
+    /// Observes again. The text says what is awaited.
+    Wait(&'static str),
+    /// Gives up, for this reason.
+    Refuse(String),
+    /// The repair is complete.
+    Done,
+}
+
+const HEALTHY: &str = "all members to be healthy and to catch up";
+
+impl Repair {
+    /// What it will do, for the administrator to confirm.
+    #[must_use]
+    pub fn describe(&self, facts: &Facts) -> String {
+        let pause =
+            "one at a time; each serves no clients meanwhile, for about a second per 100 MB";
+        match self {
+            Self::UpdatePeerUrl { member, url } => {
+                format!("Change the peer URL of {} to {url}", facts.name(*member))
+            }
+            Self::Remove { member } => format!(
+                "Remove the member {}. It can never rejoin with its data",
+                facts.name(*member)
+            ),
+            Self::FreeSpace => format!(
+                "Compact the old revisions, defragment the members that are full ({pause}), and \
+                 disarm the alarm. No key is deleted"
+            ),
+            Self::Defragment { members } => {
+                let names = Vec::from_iter(members.iter().map(|id| facts.name(*id)));
+                format!("Defragment {} ({pause})", names.join(", "))
+            }
+            Self::MoveLeader => "Move the leadership to a member with a faster disk".into(),
+        }
+    }
+
+    /// The next step. `facts.space` records the steps that have been taken.
+    #[must_use]
+    pub fn next(&self, facts: &Facts) -> Action {
+        if facts.is_managed {
+            return Action::Refuse(super::LEFT_TO_OPERATOR.into());
+        }
+        if facts.listing != Listing::Linearizable {
+            return Action::Wait("a quorum");
+        }
+        let listed = facts.listed();
+        let find = |id: &MemberId| listed.iter().find(|member| member.id == *id);
+        let plan = match self {
+            Self::UpdatePeerUrl { member, url } => {
+                return match find(member).filter(|it| !it.peer_urls.contains(url)) {
+                    Some(_) => Action::UpdatePeerUrl { member: *member, url: url.clone() },
+                    None => Action::Done,
+                };
+            }
+            Self::Remove { member } if find(member).is_none() => return Action::Done,
+            Self::Remove { member } => {
+                return refusal(facts, *member)
+                    .map_or(Action::Remove { member: *member }, Action::Refuse);
+            }
+            _ if !facts.corrupt.is_empty() => {
+                return Action::Refuse("etcd has raised the alarm CORRUPT".into());
+            }
+            Self::FreeSpace => nospace::repair(&facts.space, &listed, &[], facts.now),
+            Self::Defragment { members } => {
+                let is_done = |id: &MemberId| facts.space.defragmented.iter().any(|it| it.0 == *id);
+                // etcd cannot defragment a learner.
+                let due = members.iter().filter(|id| !is_done(id)).filter_map(find);
+                let mut due = due.filter(|member| !member.is_learner).peekable();
+                if due.peek().is_some() && !listed.iter().all(is_caught_up) {
+                    return Action::Wait(HEALTHY);
+                }
+                defragment::next(&listed, due)
+            }
+            Self::MoveLeader => leader::off_slow_disk(&listed),
+        };
+        action(facts, plan)
+    }
+}
+
+/// Why a member that the administrator has declared dead must not be removed.
+#[must_use]
+pub fn refusal(facts: &Facts, member: MemberId) -> Option<String> {
+    if facts.is_managed {
+        return Some(super::LEFT_TO_OPERATOR.into());
+    }
+    members::not_dead(facts, member)
+}
+
+fn action(facts: &Facts, plan: Option<Plan>) -> Action {
+    match plan {
+        None | Some(Plan::Done) => Action::Done,
+        Some(Plan::Wait { .. }) => Action::Wait(HEALTHY),
+        Some(Plan::Hold { next_step, .. }) => Action::Refuse(next_step),
+        Some(Plan::Do(Step::Compact)) => Action::Compact,
+        Some(Plan::Do(Step::Defragment { member })) => {
+            lacks_room(facts, member).map_or(Action::Defragment { member }, Action::Refuse)
+        }
+        Some(Plan::Do(Step::DisarmNoSpace { member })) => Action::Disarm { member },
+        Some(Plan::Do(Step::MoveLeader { from, to })) => Action::MoveLeader { from, to },
+        Some(Plan::Do(other)) => Action::Refuse(format!("{} needs the operator", other.kind())),
+    }
+}
+
+/// A defragmentation writes a second copy. Only this machine's disk is known.
+fn lacks_room(facts: &Facts, member: MemberId) -> Option<String> {
+    let disk = facts.node.as_ref().filter(|node| node.member == Some(member))?.disk.as_ref()?;
+    let needed = facts.space.of(member)?.in_use + LOG_RESERVE;
+    (disk.free < needed).then(|| {
+        format!(
+            "the defragmentation of {} needs {} in {}, where {} are free; free space there, and \
+             run this again",
+            facts.name(member),
+            Bytes(needed),
+            disk.path,
+            Bytes(disk.free)
+        )
+    })
+}

@@ -1,0 +1,60 @@
+//! What real members cannot be made to do on demand. `tests/integration/doctor` causes each finding.
+#![allow(clippy::indexing_slicing, reason = "a table that is wrong in itself ends its test")]
+
+use etcd_operator_types::{EtcdVersion, MemberId};
+
+use super::repair::Action;
+use super::*;
+use crate::{Database, EtcdHealth, ListedMember};
+
+/// Three healthy members with fragmented databases. The first leads.
+fn fragmented() -> Facts {
+    let member = |n| {
+        let health = EtcdHealth::Healthy { is_leader: n == 1, lag: (0, Some(0)) };
+        let (id, name, peer_urls) = (MemberId(n), format!("m{n}"), Vec::new());
+        Member::new(ListedMember { id, name, peer_urls, is_learner: false, health, is_slow: false })
+    };
+    let mut facts = Facts { members: (1..=3).map(member).collect(), ..Facts::default() };
+    let database =
+        |n| Database { member: MemberId(n), size: 1 << 30, in_use: 1 << 28, quota: 8 << 30 };
+    facts.space.databases = (1..=3).map(database).collect();
+    facts
+}
+
+fn first_action(facts: &Facts) -> Option<Action> {
+    diagnose(facts).into_iter().find_map(|finding| finding.repair).map(|repair| repair.next(facts))
+}
+
+#[test]
+fn a_defragmentation_needs_all_members_and_room_on_the_disk() {
+    assert_eq!(first_action(&fragmented()), Some(Action::Defragment { member: MemberId(2) }));
+
+    let mut facts = fragmented();
+    facts.members[2].listed.health = EtcdHealth::Unknown;
+    assert_eq!(first_action(&facts), None);
+
+    let disk = Disk { path: "/var/lib/etcd".into(), free: 1 << 28, size: 1 << 32 };
+    let node = Node { member: Some(MemberId(2)), disk: Some(disk), ..Node::default() };
+    let facts = Facts { node: Some(node), ..fragmented() };
+    assert!(
+        matches!(first_action(&facts), Some(Action::Refuse(why)) if why.contains("free space"))
+    );
+}
+
+#[test]
+fn nothing_is_repaired_for_the_operator_or_without_a_quorum() {
+    assert_eq!(first_action(&Facts { is_managed: true, ..fragmented() }), None);
+    assert_eq!(
+        first_action(&Facts { listing: Listing::Failed(String::new()), ..fragmented() }),
+        None
+    );
+}
+
+#[test]
+fn each_minor_version_has_its_own_fix() {
+    let fixed =
+        |minor, patch| fixed_in(&EtcdVersion::new(3, minor, patch)).map(|it| it.to_string());
+    let found = [(4, 37), (5, 22), (5, 23), (6, 4), (6, 5), (7, 0)].map(|(a, b)| fixed(a, b));
+    let expected = [Some("3.5.23"), Some("3.5.23"), None, Some("3.6.5"), None, None];
+    assert_eq!(found.each_ref().map(Option::as_deref), expected);
+}

@@ -1,0 +1,76 @@
+//! How `doctor` finds an etcd and its credentials.
+
+use serde_json::{Map, json};
+
+use super::harness::{Cluster, doctor, operator, text};
+use crate::keeper::common::{Bed, other_etcd};
+
+#[test]
+fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_changed() {
+    let mut cluster = Cluster::new(3, "https", &[]);
+    let split = |flag: &String| {
+        let (name, value) = flag[2..].split_once('=').unwrap_or((&flag[2..], "true"));
+        (name.to_owned(), value.to_owned())
+    };
+    let [_, by_environment, by_file] = &mut cluster.members[..] else { unreachable!() };
+    for (name, value) in std::mem::take(&mut by_environment.flags).iter().map(split) {
+        let variable = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
+        by_environment.environment.push((variable, value));
+    }
+    let mut config = json!({"client-transport-security": {}, "peer-transport-security": {}});
+    for (name, value) in by_file.flags.iter().map(split) {
+        let value = if value == "true" { json!(true) } else { json!(value) };
+        match (name.strip_prefix("peer-"), name.ends_with("-file") || name.ends_with("-auth")) {
+            (Some(name), true) => config["peer-transport-security"][name] = value,
+            (None, true) => config["client-transport-security"][name] = value,
+            (_, false) => config[name] = value,
+        }
+    }
+    let config: Map<_, _> = serde_json::from_value(config).unwrap();
+    let file = by_file.write("etcd.yml", &serde_yaml_ng::to_string(&config).unwrap());
+    by_file.flags = vec!["--config-file".into(), file.display().to_string()];
+    cluster.start_all();
+
+    let first = &cluster.members[0];
+    first.doctor(&[]).has(&[]).says(&["NoBackup"]);
+    first.etcdctl(&["snapshot", "save", first.root.join("backup.db").to_str().unwrap()]);
+    let before = first.status()["raftIndex"].clone();
+    let elsewhere = doctor(&first.root.join("elsewhere"), &[], &first.etcdctl_variables());
+    for report in cluster.members.iter().map(|member| member.doctor(&[])).chain([elsewhere]) {
+        assert_eq!(report.has(&[]).json["findings"], json!([]), "{}", report.text);
+        let members = report.json["members"].as_array().unwrap();
+        assert_eq!(members.iter().filter(|it| it["syncSeconds"].is_f64()).count(), 3);
+    }
+    assert_eq!(first.status()["raftIndex"], before);
+
+    let screen = text(&operator().arg("doctor").arg("--root").arg(&first.root).output().unwrap());
+    assert!(screen.contains("leader") && screen.ends_with("Healthy\n"), "{screen}");
+
+    // Rejected credentials are not taken for a lost quorum.
+    let stranger = Bed::new();
+    stranger.ca.write(stranger.tmp.path(), &[]);
+    let ca = stranger.tmp.path().join("ca.crt");
+    let flags = ["--endpoints", &first.url, "--cacert", ca.to_str().unwrap()];
+    first.doctor(&flags).has(&["Unreachable"]).says(&["the health of etcd is unknown"]);
+    first.doctor(&[&flags[..], &["--insecure-skip-tls-verify"]].concat()).has(&[]);
+    first.doctor(&["--cacert", "/missing.crt"]).fails_with("--cacert /missing.crt");
+}
+
+#[test]
+fn a_user_of_etcds_own_authentication_can_diagnose() {
+    let cluster = Cluster::start(1, &["--bcrypt-cost=4"]);
+    let member = &cluster.members[0];
+    member.etcdctl(&["user", "add", "root:secret"]);
+    member.etcdctl(&["auth", "enable"]);
+    member.doctor(&[]).has(&["Unreachable"]).says(&["--user"]);
+    member.doctor(&["--user", "root:wrong"]).has(&["Unreachable"]).says(&["--user"]);
+    member.doctor(&["--user", "root:secret"]).has(&[]);
+}
+
+#[test]
+fn the_etcd_of_debian_has_known_bugs() {
+    let mut cluster = Cluster::new(1, "http", &[]);
+    cluster.members[0].program = other_etcd("etcd-debian");
+    cluster.start_all();
+    cluster.members[0].doctor(&[]).has(&[]).says(&["KnownBug", "3.5.23"]);
+}

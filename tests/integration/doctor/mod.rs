@@ -1,0 +1,9 @@
+//! `doctor` and `snapshot usage` against real etcds that no operator runs. Each finding has a test
+//! that causes it.
+
+mod discovery;
+mod harness;
+mod members;
+mod node;
+mod space;
+mod usage;

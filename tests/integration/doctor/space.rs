@@ -1,0 +1,65 @@
+//! The findings about full databases, and their repairs.
+
+use super::harness::{Cluster, operator};
+
+const QUOTA: &str = "--quota-backend-bytes=16000000";
+
+fn reports(count: usize) -> impl Iterator<Item = String> {
+    (0..count).map(|n| format!("/registry/wgpolicyk8s.io/policyreports/shop/report-{n}"))
+}
+
+#[test]
+fn one_command_makes_a_full_cluster_writable_and_loses_no_key() {
+    let cluster = Cluster::start(3, &[QUOTA]);
+    let member = &cluster.members[0];
+    member.put_all(reports(20), 100_000);
+    member.put_all(std::iter::repeat("/registry/configmaps/ci/state".to_owned()), 200_000);
+    let keys = member.keys();
+    member.doctor(&[]).has(&["NoSpace"]).says(&["configmaps in namespace ci", "old revisions"]);
+    member.doctor(&["--fix"]).fails_with("not confirmed");
+    assert_eq!(member.put_all(reports(1), 4), 0);
+
+    member.doctor(&["--fix", "--yes"]).has(&[]).says(&["etcd accepts writes"]);
+    assert_eq!(member.keys(), keys);
+    assert!(cluster.members.iter().all(|it| it.put_all(reports(1), 4) == 1));
+    let saved = member.root.join("var/backups/etcd");
+    assert!(operator().args(["snapshot", "verify"]).arg(saved).output().unwrap().status.success());
+}
+
+#[test]
+fn live_data_that_fills_the_quota_is_named_and_left_alone() {
+    let cluster = Cluster::start(1, &[QUOTA]);
+    let member = &cluster.members[0];
+    member.put_all(reports(135), 100_000);
+    member.etcdctl(&["defrag"]);
+    let top = "policyreports.wgpolicyk8s.io in namespace shop";
+    member.doctor(&["--fix", "--yes"]).has(&["NearQuota"]).says(&[top]);
+    member.put_all(reports(999).skip(135), 100_000);
+    let keys = member.keys();
+    member.doctor(&["--fix", "--yes"]).fails_with(&format!("the top consumer is {top}"));
+    assert_eq!(member.keys(), keys);
+
+    member.etcdctl(&["del", "--prefix", "/registry/wgpolicyk8s.io/policyreports/shop/report-1"]);
+    member.doctor(&["--fix", "--yes"]).has(&[]);
+}
+
+#[test]
+fn unused_pages_are_freed_with_the_leader_last() {
+    let cluster = Cluster::start(2, &[]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    leader.put_all(std::iter::repeat_n("churn".to_owned(), 120), 1_000_000);
+    leader.etcdctl(&["compact", "--physical", &leader.status()["header"]["revision"].to_string()]);
+    // Freed pages count as unused after the next commits.
+    leader.under_load(|| {
+        let is_freed =
+            |it: &super::harness::Member| it.status()["dbSizeInUse"].as_u64() < Some(9_000_000);
+        crate::keeper::common::wait_for("the compaction", String::new, || {
+            cluster.members.iter().all(is_freed).then_some(())
+        });
+    });
+    leader.doctor(&[]).has(&["UnusedPages"]);
+    let report = leader.doctor(&["--fix", "--yes"]);
+    let at = |line: String| report.has(&[]).says(&[&line]).text.find(&line);
+    assert!(at(format!("Defragmenting {}", follower.name)) < at("Moving the leadership".into()));
+    assert!(at("Moving the leadership".into()) < at(format!("Defragmenting {}", leader.name)));
+}
