@@ -23,7 +23,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-relay mutants fuzz crds docs dist build packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-usage bench-relay mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -92,6 +92,10 @@ bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, s
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
 	@tests/packages.sh zstd time
 	@tests/bench/backup.sh
+
+bench-usage: build ## `snapshot usage` and `doctor` on a large database; KEYS=1000000
+	@tests/packages.sh time
+	@OPERATOR=$(BUILT)/etcd-operator tests/bench/usage.sh
 
 bench-relay: packages ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
 	@cargo build --locked --release --bin etcd-operator

@@ -435,7 +435,7 @@ spec:
               conditions:
                 description: |-
                   Conditions of the cluster: Available, Progressing, Degraded, PivotComplete, Ready,
-                  KeepersCurrent, ManifestsApplied, MembersReconciled and FieldIgnored.
+                  KeepersCurrent, ManifestsApplied, MembersReconciled, DisksFast and FieldIgnored.
                 items:
                   description: One aspect of the current state of an object.
                   properties:
@@ -460,7 +460,8 @@ spec:
                     type:
                       description: |-
                         Type of the condition. An EtcdCluster has Available, Progressing, Degraded, PivotComplete,
-                        Ready, KeepersCurrent, MembersReconciled and FieldIgnored; an EtcdBackup has Succeeded.
+                        Ready, KeepersCurrent, MembersReconciled, DisksFast and FieldIgnored; an EtcdBackup has
+                        Succeeded.
                       type: string
                   required:
                   - lastTransitionTime

@@ -333,6 +333,13 @@ spec:
                   cluster's own datastore. A relay that exists is never removed.
                 nullable: true
                 properties:
+                  avoid:
+                    description: |-
+                      IDs of the members with a slow disk, in hexadecimal. The relay uses one of them only if it
+                      reaches no other.
+                    items:
+                      type: string
+                    type: array
                   binary:
                     description: SHA-256 (hexadecimal) of the binary to which the relay is to upgrade in place.
                     nullable: true
@@ -957,6 +964,28 @@ spec:
                 format: int64
                 nullable: true
                 type: integer
+              certificatesInUse:
+                description: The certificates that processes on this node use, and that they do not reload.
+                properties:
+                  apiServerExpiresAt:
+                    description: Expiry of the API server's serving certificate.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  caExpiresAt:
+                    description: Expiry of the CA that etcd loaded when it started.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  caRenewed:
+                    description: Whether that CA has been renewed on the node since, so that etcd must be restarted.
+                    type: boolean
+                  etcdClientExpiresAt:
+                    description: Expiry of the certificate with which the API server connects to its relay.
+                    format: int64
+                    nullable: true
+                    type: integer
+                type: object
               clients:
                 description: Client connections of each listener in `spec.countClients`.
                 items:
@@ -1476,6 +1505,13 @@ spec:
                 - id
                 - step
                 type: object
+              slowSyncMs:
+                description: |-
+                  Mean time in milliseconds that the member takes to sync its log. It is set only while most
+                  syncs take longer than 32 ms.
+                format: int64
+                nullable: true
+                type: integer
               snapshot:
                 description: The snapshot requested in `spec.seat.snapshot`.
                 nullable: true
@@ -1500,6 +1536,31 @@ spec:
                 - id
                 - path
                 - sha256
+                type: object
+              topConsumer:
+                description: |-
+                  The resource that takes the most room in the member's database. It is set only while that has
+                  more than half of its quota.
+                nullable: true
+                properties:
+                  bytes:
+                    description: Size of their current revisions in bytes.
+                    format: int64
+                    type: integer
+                  keys:
+                    description: Number of objects.
+                    format: int64
+                    type: integer
+                  namespace:
+                    description: The namespace that has more than half of it, if there is one.
+                    type: string
+                  resource:
+                    description: Name of the resource, with its API group if it is a custom one.
+                    type: string
+                required:
+                - bytes
+                - keys
+                - resource
                 type: object
             type: object
         required:

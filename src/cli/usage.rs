@@ -71,9 +71,10 @@ fn screen(usage: &Usage, theme: Theme) -> String {
     };
     [
         format!(
-            "{} with {} keys at revision {revision}; {} writes since the compaction at \
+            "{} with {}{} keys at revision {revision}; {} writes since the compaction at \
              {compact_revision}\n\n",
             Bytes(size),
+            if usage.is_estimate { "at most " } else { "" },
             total.keys,
             total.writes
         ),

@@ -315,10 +315,26 @@ impl Db {
         if u64_at(&head, 0) != Some(id) || id + pages > self.meta.end {
             return Err(damaged());
         }
+        if pages > 1 && pages > self.content_length(at, &head)? / self.meta.page_size + 1 {
+            return Err(damaged());
+        }
         let mut page =
             vec![0; usize::try_from(pages * self.meta.page_size).map_err(|_| damaged())?];
         self.file.read_exact_at(&mut page, at)?;
         Ok(page)
+    }
+
+    /// The most bytes that the page at this offset can have, according to its last element.
+    fn content_length(&self, at: u64, head: &[u8]) -> io::Result<u64> {
+        let fields = match u16_at(head, 8) {
+            Some(LEAF) => [4, 8, 12].as_slice(),
+            Some(BRANCH) => [0, 4].as_slice(),
+            // A free list has at most one ID for each page.
+            _ => return Ok(self.meta.end.saturating_mul(8).saturating_add(self.meta.page_size)),
+        };
+        let (offset, mut last) = (u64::from(u16_at(head, 10).unwrap_or(0)) * 16, [0; 16]);
+        self.file.read_exact_at(&mut last, at + offset)?;
+        Ok(offset + fields.iter().filter_map(|at| u32_at(&last, *at)).map(u64::from).sum::<u64>())
     }
 }
 

@@ -151,6 +151,8 @@ pub fn classify(status: &Status) -> ErrorKind {
         ("rpc not supported for learner", ErrorKind::LearnerCannotServe),
         ("required revision has been compacted", ErrorKind::Compacted),
         ("request timed out", ErrorKind::Timeout),
+        ("user name is empty", ErrorKind::Denied),
+        ("authentication failed", ErrorKind::Denied),
     ];
     if let Some((_, kind)) = table.iter().find(|(needle, _)| text.contains(needle)) {
         return *kind;

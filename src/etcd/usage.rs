@@ -14,6 +14,8 @@ use crate::db::{Db, DbError, Record};
 const TOP: usize = 20;
 /// Further pairs of a resource and a namespace count as [`OTHER`], which limits the memory.
 const MAX_GROUPS: usize = 50_000;
+/// Further keys are not remembered. The table then has 71 MB, and an agent's limit is 256 MiB.
+const MAX_KEYS: usize = 3_600_000;
 const OTHER: &str = "(other)";
 /// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
 const PREFIXES: [&str; 3] = ["/registry/", "/kubernetes.io/", "/openshift.io/"];
@@ -45,6 +47,8 @@ pub struct Usage {
     pub overhead_bytes: u64,
     /// The pages that a defragmentation frees.
     pub unused_bytes: u64,
+    /// Whether there are too many keys to remember, so that some old revisions count as live.
+    pub is_estimate: bool,
     /// The shares of each resource in each namespace, largest first.
     pub groups: Vec<Group>,
     /// The largest keys that exist.
@@ -181,14 +185,16 @@ impl Counter {
         }
         let is_write =
             record.revision > self.usage.compact_revision && !record.key.starts_with(RECEIPTS);
-        let mut is_live = false;
-        let writes = self.writes.entry(self.hasher.hash_one(&record.key)).or_insert_with(|| {
-            is_live = !record.is_deletion;
-            0
-        });
-        *writes = writes.saturating_add(is_write.into());
+        let hash = self.hasher.hash_one(&record.key);
+        let earlier = self.writes.get(&hash).copied();
+        let is_live = earlier.is_none() && !record.is_deletion;
+        let writes = earlier.unwrap_or(0).saturating_add(is_write.into());
+        match earlier.is_some() || self.writes.len() < MAX_KEYS {
+            true => _ = self.writes.insert(hash, writes),
+            false => self.usage.is_estimate = true,
+        }
         let (name, bytes, writes) =
-            (String::from_utf8_lossy(&record.key), record.bytes, u64::from(*writes));
+            (String::from_utf8_lossy(&record.key), record.bytes, u64::from(writes));
         let key = || Key { key: name.to_string(), bytes, writes };
         if is_live {
             keep_top(&mut self.usage.largest, bytes, |it| it.bytes, key);

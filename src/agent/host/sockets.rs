@@ -148,6 +148,15 @@ pub(crate) fn read(args: &AgentArgs) -> Result<Vec<Socket>, Problem> {
     Ok(all)
 }
 
+/// The remote addresses of the established connections to a port of the node.
+#[must_use]
+pub fn clients_of_port(proc: &Path, port: u16) -> Vec<IpAddr> {
+    let texts = ["net/tcp", "net/tcp6"].map(|name| std::fs::read_to_string(proc.join(name)));
+    let sockets = texts.into_iter().flatten().flat_map(|text| parse(&text));
+    let connected = sockets.filter(|it| it.state == SocketState::Established);
+    connected.filter(|it| it.local.port() == port).map(|it| it.remote.ip()).collect()
+}
+
 /// Inodes of this process's sockets.
 pub(crate) fn own_inodes(proc: &Path) -> BTreeSet<u64> {
     let Ok(entries) = std::fs::read_dir(proc.join("self/fd")) else { return BTreeSet::new() };

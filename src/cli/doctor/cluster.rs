@@ -31,6 +31,8 @@ pub(super) struct Cluster {
     pub(super) access: Access,
     /// The cluster that has responded first. No other counts from then on.
     pub(super) id: Option<ClusterId>,
+    /// Why the last observation could not tell whether the operator runs it.
+    pub(super) unknown_owner: Option<String>,
     clients: RefCell<HashMap<String, EtcdClient>>,
     /// The URL at which each member has last responded.
     urls: HashMap<MemberId, String>,
@@ -51,7 +53,13 @@ pub(super) struct Page {
 
 impl Cluster {
     pub(super) fn new(access: Access) -> Self {
-        Self { access, id: None, clients: RefCell::default(), urls: HashMap::new() }
+        Self {
+            access,
+            id: None,
+            unknown_owner: None,
+            clients: RefCell::default(),
+            urls: HashMap::new(),
+        }
     }
 
     /// Whether the etcd of this machine is a member.
@@ -96,7 +104,7 @@ impl Cluster {
             join_all(known.iter().map(ask_peer)),
         );
         let peers = HashMap::<_, _>::from_iter(peers.into_iter().flatten());
-        let (mut earlier, mut errors) = (HashMap::new(), HashMap::new());
+        let (mut earlier, mut errors, mut denial) = (HashMap::new(), HashMap::new(), None);
         self.urls.clear();
         for (url, sample) in urls.into_iter().zip(first) {
             match sample {
@@ -114,11 +122,15 @@ impl Cluster {
                     self.urls.entry(sample.status.member_id).or_insert(url);
                     earlier.entry(sample.status.member_id).or_insert(sample);
                 }
-                Err(error) => drop(errors.insert(url, brief(&error))),
+                Err(error) => {
+                    errors.insert(url, brief(&error));
+                    denial = denial.or(Some(error).filter(|it| it.kind() == ErrorKind::Denied));
+                }
             }
         }
         let latest = self.resample(&earlier, started, window).await;
-        let (listing, listed) = match list {
+        // With its own authentication enabled, etcd may still list its members for anybody.
+        let (listing, listed) = match denial.map_or(list, Err) {
             Ok(list) => (Listing::Linearizable, list.members),
             Err(error) => (self.failure(&error, &latest), known),
         };
@@ -136,7 +148,9 @@ impl Cluster {
                     member.clock_offset_ms = member.clock_offset_ms.or(page.clock_offset_ms);
                 }
                 Some(Err(why)) => member.peer_error.clone_from(why),
-                None => {}
+                None => {
+                    member.is_connection_unknown = latest.values().all(|it| it.metrics.is_none())
+                }
             }
             facts.members.push(member);
         }
@@ -148,7 +162,8 @@ impl Cluster {
             .zip(round_trips)
             .for_each(|(member, time)| member.round_trip = time);
         add_databases(&mut facts, &latest, local);
-        self.add_operator(&mut facts, &latest).await;
+        self.unknown_owner =
+            self.add_operator(&mut facts, &latest).await.err().map(|it| brief(&it));
         facts
     }
 
@@ -291,31 +306,35 @@ impl Cluster {
     }
 
     /// Looks for the operator's objects and records in etcd itself, which works from anywhere.
-    async fn add_operator(&self, facts: &mut Facts, samples: &HashMap<MemberId, Sample>) {
+    async fn add_operator(
+        &self,
+        facts: &mut Facts,
+        samples: &HashMap<MemberId, Sample>,
+    ) -> Result<(), EtcdError> {
         let metrics = Vec::from_iter(samples.values().filter_map(|it| it.metrics.as_ref()));
         facts.has_backup = (!metrics.is_empty()).then(|| metrics.iter().any(|it| it.snapshots > 0));
         let newest =
             samples.values().max_by_key(|it| (!it.status.is_learner, it.status.applied_index));
         let Some(client) = newest.and_then(|it| self.client_of(it.status.member_id)) else {
-            return;
+            return Ok(());
         };
-        let values = async |prefix: &str| {
-            client.values(prefix, self.access.timeout).await.unwrap_or_default()
-        };
+        let values = async |prefix: &str| client.values(prefix, self.access.timeout).await;
         let id = self.id.map(|id| id.to_string()).unwrap_or_default();
         let is_run_by_keeper = |json: &Vec<u8>| {
-            let member = serde_json::from_slice::<Value>(json).unwrap_or_default();
+            // One that is encrypted at rest may be.
+            let Ok(member) = serde_json::from_slice::<Value>(json) else { return true };
             member.pointer("/status/keeper/phase").is_some_and(|phase| phase == "Running")
                 && member.pointer("/spec/seat/order/clusterID").is_some_and(|it| *it == *id)
         };
         // The keepers' records outlive a release, but only Kubernetes's own etcd is ever released.
         facts.is_managed =
-            values(&format!("{STORED_OBJECTS}/etcdmembers/")).await.iter().any(is_run_by_keeper)
-                || !values("etcd-operator/marks/").await.is_empty()
-                    && values("/registry/ranges/").await.is_empty();
-        if !values(&format!("{STORED_OBJECTS}/etcdbackups/")).await.is_empty() {
+            values(&format!("{STORED_OBJECTS}/etcdmembers/")).await?.iter().any(is_run_by_keeper)
+                || !values("etcd-operator/marks/").await?.is_empty()
+                    && values("/registry/ranges/").await?.is_empty();
+        if !values(&format!("{STORED_OBJECTS}/etcdbackups/")).await?.is_empty() {
             facts.has_backup = Some(true);
         }
+        Ok(())
     }
 }
 
@@ -368,6 +387,7 @@ fn member(
     member.overdue_entries = behind(earlier, status);
     member.clock_offset_ms = page.as_ref().and_then(|page| page.clock_offset_ms);
     if let Some(metrics) = metrics {
+        member.started = Some(metrics.started).filter(|it| *it > Timestamp::EPOCH);
         let recent = before.metrics.as_ref().and_then(|before| metrics.syncs.since(before.syncs));
         let syncs = recent.unwrap_or(metrics.syncs);
         (member.syncs, member.listed.is_slow) = (Some(syncs), syncs.is_slow());

@@ -71,6 +71,10 @@ impl FixFlags {
         facts: &Facts,
         findings: &[Finding],
     ) -> Result<(), DoctorError> {
+        if let Some(why) = &doctor.cluster.unknown_owner {
+            let why = format!("it is unknown whether the operator runs this cluster: {why}");
+            return Err(DoctorError::Refused(why));
+        }
         let repairs = BTreeSet::from_iter(findings.iter().filter_map(|it| it.repair.as_ref()));
         let needs_snapshot = repairs.iter().any(|repair| **repair != Repair::MoveLeader);
         let room = needs_snapshot.then(|| room(&doctor.snapshots, facts));

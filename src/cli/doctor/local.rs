@@ -98,14 +98,26 @@ impl Machine {
                 _ if kubeadms.is_some() => Runner::Kubelet,
                 _ => Runner::Other,
             };
-        let mut all = Vec::from_iter(named("etcd").map(|it| (it.program(), runner(it))));
+        // On a control-plane node, only the API server's etcd is meant. An application's has a
+        // network of its own, and a unit may be left from before etcd moved to other machines.
+        let servers = machine.api_server.as_ref().filter(|_| port.is_none());
+        let servers = servers.map(|server| server.list("etcd-servers"));
+        let network = |dir: &Path| std::fs::read_link(dir.join("ns/net")).ok();
+        let of_node = network(&machine.path("/proc/1")).filter(|_| servers.is_some());
+        let is_meant = |it: &&Process| of_node.is_none() || network(&it.dir) == of_node;
+        let is_used = |unit: &Program| {
+            let is_its = |url: &String| url::is_loopback(url) || unit.client_urls().contains(url);
+            servers.as_ref().is_none_or(|urls| urls.iter().any(is_its))
+        };
+        let running = named("etcd").filter(is_meant);
+        let mut all = Vec::from_iter(running.map(|it| (it.program(), runner(it))));
         let ours = machine.clusters();
         let adopted = ours.iter().find(|paths| has_stand_in && paths.kubeadm_flag().exists());
         let of_manifest =
             adopted.map_or(Runner::Kubelet, |paths| Runner::Keeper(paths.dir.clone()));
         all.extend(kubeadms.map(|program| (program, of_manifest)));
         all.extend(ours.iter().filter_map(|paths| machine.ordered(paths)));
-        all.extend(machine.unit().map(|program| (program, Runner::Other)));
+        all.extend(machine.unit().filter(is_used).map(|program| (program, Runner::Other)));
         let port = port.unwrap_or(CLIENT_PORT);
         let best = all.into_iter().min_by_key(|(it, _)| (!it.has_port(port), !it.is_running));
         machine.etcd = best.map(|(program, runner)| {

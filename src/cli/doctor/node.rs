@@ -4,16 +4,17 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 
-use etcd_operator_agent::host::copies;
+use etcd_operator_agent::host::{clients_of_port, copies};
 use etcd_operator_etcd::usage::{Share, Usage};
 use etcd_operator_node::host::has_address;
+use etcd_operator_pki::validity;
 use etcd_operator_plan::diagnosis::{Certificate, Disk, Facts, Node, Problem, Signer, diagnose};
 use etcd_operator_tls::expiries;
 use etcd_operator_types::{Timestamp, url};
 
 use super::access::as_peer;
 use super::cluster::Cluster;
-use super::local::{Local, Machine, Runner, STATIC_PODS, children};
+use super::local::{File, Local, Machine, Runner, STATIC_PODS, children};
 use super::{faults, logs};
 
 /// The flags that name certificates, each with the name under which kubeadm renews it. A CA has none.
@@ -46,11 +47,16 @@ pub(super) async fn examine(
         copies: manifest_copies(machine),
         disk: local.and_then(disk),
         actual_peer_url: None,
+        unloaded_ca: None,
     };
+    let mut peer_urls = facts.members.iter().flat_map(|it| &it.listed.peer_urls);
+    let is_on_loopback = peer_urls.all(|it| url::is_loopback(it));
     let own = facts.members.iter_mut().find(|it| Some(it.listed.id) == node.member);
     if let Some((local, own)) = local.zip(own) {
         own.elections_per_hour = own.elections_per_hour.max(logs::elections(&log, facts.now));
-        node.actual_peer_url = actual_peer_url(cluster, local, &own.listed.peer_urls).await;
+        let actual = actual_peer_url(machine, cluster, local, &own.listed.peer_urls).await;
+        node.actual_peer_url = actual.filter(|it| is_on_loopback || !url::is_loopback(it));
+        node.unloaded_ca = own.started.and_then(|started| unloaded_ca(local, started));
     }
     facts.node = Some(node);
     let dirs = machine.clusters().into_iter().flat_map(|paths| children(&paths.backups()));
@@ -104,6 +110,18 @@ fn add_certificates(machine: &Machine, facts: &mut Facts) {
     }
 }
 
+/// The CA file, if its certificate was issued after etcd started. A keeper knows the loaded one.
+fn unloaded_ca(local: &Local, started: Timestamp) -> Option<String> {
+    let flags = ["trusted-ca-file", "peer-trusted-ca-file"];
+    let mut files = flags.into_iter().filter_map(|flag| local.program.file(flag));
+    let is_newer = |file: &File| {
+        let validity = std::fs::read_to_string(&file.path).ok().and_then(|pem| validity(&pem));
+        // The kernel's start times are exact only to a few seconds.
+        validity.is_some_and(|it| Timestamp::from_seconds(it.start - 2) > started)
+    };
+    files.find(is_newer).filter(|_| !matches!(local.runner, Runner::Keeper(_))).map(|it| it.shown)
+}
+
 fn manifest_copies(machine: &Machine) -> Vec<(String, String)> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
     let ours = machine.clusters().into_iter().map(|it| {
@@ -126,7 +144,12 @@ fn manifest_copies(machine: &Machine) -> Vec<(String, String)> {
 
 /// The advertised peer URL, if the member responds there and not at one that it is listed with.
 /// etcd ignores that flag once it has data, so a difference alone is no fault.
-async fn actual_peer_url(cluster: &Cluster, local: &Local, listed: &[String]) -> Option<String> {
+async fn actual_peer_url(
+    machine: &Machine,
+    cluster: &Cluster,
+    local: &Local,
+    listed: &[String],
+) -> Option<String> {
     let advertised = local.program.list("initial-advertise-peer-urls");
     let responds = async |url: &String| {
         let addresses = resolve(url).await;
@@ -140,6 +163,12 @@ async fn actual_peer_url(cluster: &Cluster, local: &Local, listed: &[String]) ->
         // translated to it.
         let is_useless = url::is_loopback(url) && !url::is_loopback(first);
         if !is_useless && cluster.get(url, as_peer(&local.program), "/version").await.is_ok() {
+            return None;
+        }
+        // A translated address may work only from outside. The peers' connections show that it does.
+        let is_foreign = !resolve(url).await.iter().any(|it| has_address(it.ip()));
+        let clients = clients_of_port(&machine.path("/proc"), url::host_and_port(first)?.1?);
+        if is_foreign && clients.into_iter().any(|client| !has_address(client)) {
             return None;
         }
     }

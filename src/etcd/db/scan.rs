@@ -88,7 +88,7 @@ impl Db {
         run.visits = run.visits.checked_sub(1).filter(|_| depth > 0).ok_or_else(damaged)?;
         let is_read = |name: &[u8], run: &Run| run.oldest.as_deref().is_some_and(|it| name >= it);
         let (flags, count) = u16_at(page, 8).zip(u16_at(page, 10)).ok_or_else(damaged)?;
-        let before = run.records.len();
+        let (before, mut next) = (run.records.len(), None);
         for element in (0..usize::from(count)).rev().map(|n| HEADER + n * 16) {
             if flags == BRANCH {
                 let (first, child) = branch_element(page, element).ok_or_else(damaged)?;
@@ -100,7 +100,11 @@ impl Db {
                 continue;
             }
             let found = leaf_element(page, element).filter(|_| flags == LEAF);
-            let (name, value) = found.ok_or_else(damaged)?;
+            // A name that is out of order would make the older records seem to have been read.
+            let is_valid =
+                |name: &[u8]| name.get(8) == Some(&b'_') && next.is_none_or(|it| name < it);
+            let (name, value) = found.filter(|(name, _)| is_valid(name)).ok_or_else(damaged)?;
+            next = Some(name);
             if !is_read(name, run) {
                 run.records.push(record(name, value).ok_or_else(damaged)?);
                 run.oldest = Some(name.to_owned());

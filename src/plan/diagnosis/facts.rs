@@ -54,6 +54,10 @@ pub struct Member {
     pub error: String,
     /// Whether another member is connected to it.
     pub is_connected: bool,
+    /// Whether there was no way to find that out.
+    pub is_connection_unknown: bool,
+    /// When its process started.
+    pub started: Option<Timestamp>,
     /// How many of the entries that were committed some seconds ago it has not applied.
     pub overdue_entries: u64,
     /// Its latest syncs.
@@ -77,6 +81,8 @@ impl Member {
             version: None,
             error: String::new(),
             is_connected: false,
+            is_connection_unknown: false,
+            started: None,
             overdue_entries: 0,
             syncs: None,
             round_trip: None,
@@ -96,6 +102,8 @@ pub struct Node {
     pub faults: Vec<(String, String)>,
     /// The peer URL at which that member listens, if it is listed with another.
     pub actual_peer_url: Option<String>,
+    /// A CA file that is newer than its etcd, which reads it only at startup.
+    pub unloaded_ca: Option<String>,
     /// The file system of its data.
     pub disk: Option<Disk>,
     /// The static pod manifests that define the same pod as another, each with that other.

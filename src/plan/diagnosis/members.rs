@@ -84,13 +84,14 @@ fn quorum(facts: &Facts, listed: &[ListedMember]) -> Option<Finding> {
 fn absent(facts: &Facts, member: &Member, all: &[ListedMember]) -> Option<Finding> {
     let (listed, error) = (&member.listed, &member.error);
     let (id, name) = (listed.id, facts.name(listed.id));
-    if is_healthy(listed) || facts.corrupt.contains(&id) {
+    if is_healthy(listed) || facts.corrupt.contains(&id) && listed.health != EtcdHealth::Unknown {
         return None;
     }
     if listed.health == EtcdHealth::Unknown && member.is_connected {
         let evidence =
             format!("{name} is connected to its peers, but does not respond here: {error}");
-        let next = "run this command on its machine; check its client URL and the firewall";
+        let next = "run this command on its machine; check its client URL, the firewall, and \
+                    whether its disk has stalled";
         return Some(Finding::new(Problem::Unreachable, Warning, evidence, next));
     }
     let (problem, evidence) = match listed.health {
@@ -120,7 +121,7 @@ fn absent(facts: &Facts, member: &Member, all: &[ListedMember]) -> Option<Findin
 /// Whether nothing is heard of a member, and the others have a quorum without it.
 pub(super) fn may_remove_dead(member: &Member, all: &[ListedMember]) -> bool {
     let is_silent = member.listed.health == EtcdHealth::Unknown && !member.is_connected;
-    is_silent && leaves_a_quorum(all, member.listed.id)
+    is_silent && !member.is_connection_unknown && leaves_a_quorum(all, member.listed.id)
 }
 
 /// The command that removes a member, if that is down and the others keep a quorum.
@@ -249,6 +250,9 @@ pub(super) fn not_dead(facts: &Facts, id: MemberId) -> Option<String> {
         _ if may_remove_dead(member, &facts.listed()) => return None,
         EtcdHealth::Healthy { .. } | EtcdHealth::Unhealthy => "it responds",
         EtcdHealth::Unknown if member.is_connected => "its peers are connected to it",
+        EtcdHealth::Unknown if member.is_connection_unknown => {
+            "its peers may be connected to it; run this command on the machine of one of them"
+        }
         EtcdHealth::Unknown => "the members that respond would have no quorum without it",
     };
     Some(format!("{} is not removed, because {why}", facts.name(id)))

@@ -18,6 +18,12 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut all = certificates(facts);
     let Some(node) = &facts.node else { return all };
     all.extend(node.disk.as_ref().and_then(|disk| full_disk(facts, disk)));
+    all.extend(node.unloaded_ca.iter().map(|file| {
+        let evidence = format!("{file} was issued after etcd started, which still uses the old CA");
+        let next = "once every member has the new file, restart etcd on one machine at a time, \
+                    and run this command after each";
+        Finding::new(Problem::CertificateExpires, Warning, evidence, next)
+    }));
     for (evidence, next) in node.faults.iter().cloned() {
         all.push(Finding::new(Problem::NotRunning, Critical, evidence, next));
     }

@@ -6,8 +6,9 @@ use etcd_operator_types::{Bytes, MemberId};
 use super::node::LOG_RESERVE;
 use super::{Facts, Listing, members};
 use crate::base::is_caught_up;
+use crate::base::quorum::is_healthy;
 use crate::maintenance::{defragment, leader, nospace};
-use crate::{Plan, Step};
+use crate::{EtcdHealth, ListedMember, Plan, Step};
 
 /// A repair. They are carried out in this order.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -67,7 +68,11 @@ impl Repair {
             ),
             Self::FreeSpace => format!(
                 "Compact the old revisions, defragment the members that are full ({pause}), and \
-                 disarm the alarm. No key is deleted"
+                 disarm the alarm. No key is deleted{}",
+                match facts.members.iter().any(|it| is_down(&it.listed)) {
+                    true => ". A voter is down, so reads may pause on all members",
+                    false => "",
+                }
             ),
             Self::Defragment { members } => {
                 let names = Vec::from_iter(members.iter().map(|id| facts.name(*id)));
@@ -91,6 +96,10 @@ impl Repair {
         let plan = match self {
             Self::UpdatePeerUrl { member, url } => {
                 return match find(member).filter(|it| !it.peer_urls.contains(url)) {
+                    // The rollback needs a quorum, perhaps without this member.
+                    Some(_) if listed.iter().any(|it| it.id != *member && is_down(it)) => {
+                        Action::Wait(HEALTHY)
+                    }
                     Some(_) => Action::UpdatePeerUrl { member: *member, url: url.clone() },
                     None => Action::Done,
                 };
@@ -102,6 +111,16 @@ impl Repair {
             }
             _ if !facts.corrupt.is_empty() => {
                 return Action::Refuse("etcd has raised the alarm CORRUPT".into());
+            }
+            // It may still be defragmenting for a command that was interrupted.
+            Self::FreeSpace
+                if facts.members.iter().any(|it| {
+                    is_down(&it.listed)
+                        && it.is_connected
+                        && it.listed.health == EtcdHealth::Unknown
+                }) =>
+            {
+                return Action::Wait("a voter that its peers reach to respond here");
             }
             Self::FreeSpace => nospace::repair(&facts.space, &listed, &[], facts.now),
             Self::Defragment { members } => {
@@ -118,6 +137,10 @@ impl Repair {
         };
         action(facts, plan)
     }
+}
+
+fn is_down(member: &ListedMember) -> bool {
+    !member.is_learner && !is_healthy(member)
 }
 
 /// Why a member that the administrator has declared dead must not be removed.

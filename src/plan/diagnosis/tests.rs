@@ -58,3 +58,27 @@ fn each_minor_version_has_its_own_fix() {
     let expected = [Some("3.5.23"), Some("3.5.23"), None, Some("3.6.5"), None, None];
     assert_eq!(found.each_ref().map(Option::as_deref), expected);
 }
+
+#[test]
+fn no_repair_goes_on_while_a_silent_voter_may_be_alive() {
+    let mut facts = fragmented();
+    facts.space.full = vec![MemberId(1)];
+    facts.members[2].listed.health = EtcdHealth::Unknown;
+    assert_eq!(Repair::FreeSpace.next(&facts), Action::Compact);
+    assert_eq!(repair::refusal(&facts, MemberId(3)), None);
+    let update = Repair::UpdatePeerUrl { member: MemberId(2), url: "https://new:2380".into() };
+    assert!(matches!(update.next(&facts), Action::Wait(_)));
+
+    facts.members[2].is_connection_unknown = true;
+    assert!(repair::refusal(&facts, MemberId(3)).is_some());
+    facts.members[2].is_connected = true;
+    assert!(matches!(Repair::FreeSpace.next(&facts), Action::Wait(_)));
+}
+
+#[test]
+fn a_corrupt_member_that_was_stopped_can_be_removed() {
+    let (member, mut facts) = (MemberId(3), fragmented());
+    facts.members[2].listed.health = EtcdHealth::Unknown;
+    (facts.corrupt, facts.declared_dead) = (vec![member], vec![member]);
+    assert_eq!(first_action(&facts), Some(Action::Remove { member }));
+}

@@ -114,3 +114,11 @@ fn entries(page: &str) -> Vec<&str> {
     let cells = normal.filter_map(|row| row.strip_prefix('|')?.split('|').next());
     headings.chain(cells.flat_map(|cell| cell.split('`').skip(1).step_by(2))).collect()
 }
+
+#[test]
+fn the_manual_of_doctor_explains_every_finding() {
+    let manual = read("docs/doctor.md");
+    let rows = manual.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0));
+    let all = etcd_operator_plan::diagnosis::Problem::VARIANTS.iter().map(ToString::to_string);
+    assert_eq!(rows.map(String::from).collect::<BTreeSet<_>>(), all.collect());
+}

@@ -194,10 +194,21 @@ impl Member {
 
     /// Delays each of its syncs until the result is dropped.
     pub fn slow_disk(&self, delay: Duration) -> Strace {
+        self.delay_syncs(delay, &[])
+    }
+
+    /// Stalls its Raft log until the result is dropped. Its database still serves.
+    pub fn stall_log(&self) -> Strace {
+        let log = self.root.join("data/member/wal/0000000000000000-0000000000000000.wal");
+        self.delay_syncs(Duration::from_secs(30), &["-P", log.to_str().unwrap()])
+    }
+
+    fn delay_syncs(&self, delay: Duration, only: &[&str]) -> Strace {
         let inject = format!("inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
         let mut strace = Command::new("strace");
         strace.args(["-f", "-q", "-o", "/dev/null", "-e", "trace=fsync,fdatasync", "-e", &inject]);
-        let strace = Strace(strace.args(["-p", &self.pid().to_string()]).spawn().unwrap());
+        let strace =
+            Strace(strace.args(only).args(["-p", &self.pid().to_string()]).spawn().unwrap());
         let status = || fs::read_to_string(format!("/proc/{}/status", self.pid())).unwrap();
         wait_for("strace", status, || (!status().contains("TracerPid:\t0")).then_some(()));
         strace

@@ -91,7 +91,7 @@ fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
     assert_ne!(leader.name, slow.name);
     drop(disk);
 
-    let _stalled = slow.slow_disk(Duration::from_secs(30));
+    let _stalled = slow.stall_log();
     leader.under_load(|| {
         leader.doctor(&[]).says(&["MemberLags", &format!("{} has not applied", slow.name)]).code
     });

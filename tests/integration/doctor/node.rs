@@ -37,8 +37,9 @@ fn an_etcd_that_does_not_start_is_explained_from_its_files_and_its_log() {
     cluster.start_all();
     let member = &mut cluster.members[0];
     member.stop();
-    let says =
-        |member: &Member, phrase| drop(member.doctor(&[]).has(&["NotRunning"]).says(&[phrase]));
+    let says = |member: &Member, phrase| {
+        member.doctor(&[]).has(&["NotRunning"]).says(&[phrase]);
+    };
     static_pod(member, "etcd", &member.flags);
     says(member, "the kubelet does not run");
 
@@ -99,7 +100,9 @@ fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
 #[test]
 fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
     let mut cluster = Cluster::new(1, "https", &[]);
-    let _disk = SmallDisk::mount(cluster.members[0].root.join("data"), 400).unwrap();
+    let data = cluster.members[0].root.join("data");
+    fs::create_dir(&data).unwrap();
+    let _disk = SmallDisk::mount(data, 400).unwrap();
     cluster.start_all();
     let (member, manifests) = (&cluster.members[0], "etc/kubernetes/manifests");
     static_pod(member, "etcd", &member.flags);
@@ -130,4 +133,36 @@ fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
     report.has(&["CertificateExpires", "Unreachable", "CertificateExpires"]);
     report.says(&["server.crt expired on 2021-01-01", "peer.crt", "`kubeadm certs renew all`"]);
     cluster.members[0].stop();
+}
+
+#[test]
+fn a_renewed_ca_is_a_finding_until_etcd_has_loaded_it() {
+    let mut cluster = Cluster::new(1, "https", &[]);
+    cluster.start_all();
+    let member = &mut cluster.members[0];
+    member.doctor(&[]).has(&[]);
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    let mut params = rcgen::CertificateParams::default();
+    params.not_before = std::time::SystemTime::now().into();
+    let new = params.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem();
+    member
+        .write("pki/ca.crt", &(new + &fs::read_to_string(member.root.join("pki/ca.crt")).unwrap()));
+    member.doctor(&[]).has(&["CertificateExpires"]).says(&["still uses the old CA"]);
+    member.stop();
+    member.start();
+    member.etcdctl(&["get", "any"]);
+    member.doctor(&[]).has(&[]);
+}
+
+#[test]
+fn the_etcd_of_an_application_is_not_taken_for_that_of_the_api_server() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let url = format!("http://127.0.0.1:{}", crate::keeper::common::port());
+    static_pod(member, "kube-apiserver", &[format!("--etcd-servers={url}")]);
+    fs::create_dir_all(member.root.join("proc/1/ns")).unwrap();
+    std::os::unix::fs::symlink("net:[1]", member.root.join("proc/1/ns/net")).unwrap();
+    let report = member.doctor(&[]);
+    assert_eq!((report.code, &report.json["members"]), (3, &json!([])), "{}", report.text);
+    member.doctor(&["--endpoints", &member.url]).has(&[]);
 }

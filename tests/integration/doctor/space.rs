@@ -39,7 +39,7 @@ fn live_data_that_fills_the_quota_is_named_and_left_alone() {
     member.doctor(&["--fix", "--yes"]).fails_with(&format!("the top consumer is {top}"));
     assert_eq!(member.keys(), keys);
 
-    member.etcdctl(&["del", "--prefix", "/registry/wgpolicyk8s.io/policyreports/shop/report-1"]);
+    member.etcdctl(&["del", "--prefix", "/registry/wgpolicyk8s.io/policyreports/shop/"]);
     member.doctor(&["--fix", "--yes"]).has(&[]);
 }
 

@@ -108,6 +108,17 @@ fn the_totals_are_etcds_own_in_every_kind_of_file_and_no_value_is_printed() {
     damage("truncated.db", &snapshot, &|file| file.set_len(size / 2).unwrap());
     damage("empty.db", &snapshot, &|file| file.set_len(0).unwrap());
     damage("torn.db.zst", backup, &|file| file.set_len(9999).unwrap());
+    // Without its digest, a snapshot is a plain database. Nothing in a page has a checksum.
+    let bytes = fs::read(&snapshot).unwrap();
+    let is_leaf =
+        |at: &usize| bytes[at + 8] == 2 && bytes[*at..][..4096].windows(4).any(|it| it == b"web-");
+    let leaf = (4096 * 2000..).step_by(4096).find(is_leaf).unwrap();
+    let name = leaf + 16 + usize::from(bytes[leaf + 20]);
+    for (file, at, with) in [("name.db", name, &[0; 17][..]), ("overflow.db", leaf + 13, &[4])] {
+        damage(file, &snapshot, &|file| {
+            file.set_len(size).and_then(|()| file.write_all_at(with, at as u64)).unwrap();
+        });
+    }
     damage("zeroed.db", &snapshot, &|file| {
         file.set_len(size).and_then(|()| file.write_all_at(&[0; 1 << 16], size / 2)).unwrap();
     });

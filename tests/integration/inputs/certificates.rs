@@ -58,3 +58,24 @@ fn a_ca_of_version_1_signs_but_a_leaf_of_version_1_does_not() {
     std::fs::write(shell.path("client.crt"), client).unwrap();
     shell.run("openssl verify -purpose sslclient -CAfile ca.crt client.crt").ok();
 }
+
+/// Members that loaded a CA with another key would distrust the rest, and a rollout would split them.
+#[test]
+fn only_a_valid_ca_with_the_same_key_and_name_is_a_renewal() {
+    let (key, other) = (rcgen::KeyPair::generate().unwrap(), rcgen::KeyPair::generate().unwrap());
+    let ca = |key: &rcgen::KeyPair, name: &str, until: i32| {
+        let mut params = rcgen::CertificateParams::default();
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, name);
+        params.not_after = rcgen::date_time_ymd(until, 1, 1);
+        params.self_signed(key).unwrap().pem()
+    };
+    let (old, in_2027) = (ca(&key, "etcd", 2030), 1_800_000_000);
+    let renews = |new: &str| etcd_operator_tls::is_renewal(old.as_bytes(), new.as_bytes(), in_2027);
+    assert!(renews(&ca(&key, "etcd", 2040)));
+    assert!(renews(&(old.clone() + &ca(&other, "next", 2040))));
+    let others = [ca(&other, "etcd", 2040), ca(&key, "next", 2040), ca(&key, "etcd", 2020)];
+    for new in others.iter().map(String::as_str).chain([old.as_str(), "", "half a file"]) {
+        assert!(!renews(new), "{new}");
+    }
+}
