@@ -92,6 +92,7 @@ fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
     drop(disk);
 
     let _stalled = slow.stall_log();
+    leader.put_all((0..50).map(|n| format!("overdue/{n}")), 4);
     leader.under_load(|| {
         leader.doctor(&[]).says(&["MemberLags", &format!("{} has not applied", slow.name)]).code
     });

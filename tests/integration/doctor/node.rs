@@ -79,6 +79,9 @@ fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
     let mut cluster = Cluster::start(3, &[]);
     let id = format!("{:x}", cluster.members[2].id());
     let [first, _, last] = &mut cluster.members[..] else { unreachable!() };
+    // This commits the members' client URLs to its database.
+    last.etcdctl(&["get", "any"]);
+    last.etcdctl(&["defrag"]);
     last.stop();
     last.write(
         "etc/etcd.env",
