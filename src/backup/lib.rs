@@ -9,6 +9,7 @@ mod bucket;
 mod error;
 mod fetch;
 mod format;
+pub mod history;
 mod http;
 mod manifest;
 mod plain;

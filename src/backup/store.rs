@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt as _, buffered::BufWriter};
+use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, buffered::BufWriter};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
@@ -84,7 +84,7 @@ impl Store {
     }
 
     fn path(&self, name: &str) -> Path {
-        self.prefix.clone().join(name)
+        name.split('/').fold(self.prefix.clone(), Path::join)
     }
 
     /// An object's name for messages.
@@ -208,10 +208,39 @@ impl Store {
 
     /// Commits a backup by writing its manifest.
     pub(crate) async fn commit(&self, name: &Name, manifest: &Manifest) -> Result<(), Error> {
-        let file = name.manifest();
-        let content = Bytes::from(manifest.to_json()?);
-        let put = self.objects.put(&self.path(&file), content.into()).await;
-        put.map(drop).map_err(store(format!("cannot write {}", self.display_name(&file))))
+        self.put(&name.manifest(), manifest.to_json()?).await
+    }
+
+    /// The names and the sizes of the objects in a directory of the store.
+    pub(crate) async fn objects_in(&self, dir: &str) -> Result<Vec<(String, u64)>, Error> {
+        let listed = self.objects.list_with_delimiter(Some(&self.path(dir))).await;
+        let objects =
+            listed.map_err(store(format!("cannot list {}", self.display_name(dir))))?.objects;
+        let named = |it: &ObjectMeta| Some((format!("{dir}/{}", it.location.filename()?), it.size));
+        Ok(objects.iter().filter_map(named).collect())
+    }
+
+    /// Reads a small object, such as a segment.
+    ///
+    /// # Errors
+    /// When it cannot be read.
+    pub async fn get(&self, file: &str) -> Result<Bytes, Error> {
+        let read = async { self.objects.get(&self.path(file)).await?.bytes().await };
+        read.await.map_err(store(format!("cannot read {}", self.display_name(file))))
+    }
+
+    /// Writes an object, which appears whole or not at all.
+    pub(crate) async fn put(&self, file: &str, content: Vec<u8>) -> Result<(), Error> {
+        let put = self.objects.put(&self.path(file), content.into()).await;
+        put.map(drop).map_err(store(format!("cannot write {}", self.display_name(file))))
+    }
+
+    /// Removes an object, if it exists.
+    pub(crate) async fn delete(&self, file: &str) -> Result<(), Error> {
+        match self.objects.delete(&self.path(file)).await {
+            Err(object_store::Error::NotFound { .. }) => Ok(()),
+            other => other.map_err(store(format!("cannot remove {}", self.display_name(file)))),
+        }
     }
 
     /// Removes a backup. The manifest goes first, so that no manifest describes missing data.
@@ -219,17 +248,8 @@ impl Store {
     /// # Errors
     /// When the store refuses. A missing object is not an error.
     pub async fn remove(&self, name: &Name) -> Result<(), Error> {
-        for file in [name.manifest(), name.data()] {
-            match self.objects.delete(&self.path(&file)).await {
-                Ok(()) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => {
-                    return Err(store(format!("cannot remove {}", self.display_name(&file)))(
-                        error,
-                    ));
-                }
-            }
-        }
-        Ok(())
+        self.delete(&name.manifest()).await?;
+        self.delete(&name.data()).await
     }
 
     /// The files `<name>.db.zst#<n>` that a process was writing when it died. They exist only in a

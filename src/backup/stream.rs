@@ -14,9 +14,9 @@ use crate::format::{self, GZIP, HEAD, ZSTD};
 use crate::space::{SpaceCheck, SpaceError};
 
 /// The number of bytes between two checks of the free space.
-const CHECK_EVERY_BYTES: u64 = 16 << 20;
+pub(crate) const CHECK_EVERY_BYTES: u64 = 16 << 20;
 /// A frame may ask for 2²⁴ bytes of memory. That covers the zstd command up to level 19.
-const WINDOW_LOG: u32 = 24;
+pub(crate) const WINDOW_LOG: u32 = 24;
 const BUFFER: usize = 256 << 10;
 /// The limit for a snapshot whose size no manifest states: eight times the largest quota.
 pub const LARGEST_SNAPSHOT: u64 = 128 << 30;

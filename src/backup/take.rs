@@ -22,7 +22,7 @@ use crate::stream::{SpaceGuard, Verified, verify_up_to};
 
 /// zstd's default level. It shrinks a database of Kubernetes objects to a fifth, at about 300 MB/s
 /// on one core.
-const LEVEL: i32 = 3;
+pub(crate) const LEVEL: i32 = 3;
 /// The timeout of the calls to etcd before the stream, and of each cleanup step.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of the space check that also runs while the stream is stalled.

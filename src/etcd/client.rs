@@ -1,5 +1,6 @@
 //! The etcd client. Each client talks to one endpoint, and each call has a timeout.
 
+mod changes;
 mod kv;
 mod maintenance;
 mod membership;
@@ -20,6 +21,7 @@ use crate::error::{ErrorKind, EtcdError, classify};
 pub use crate::member::Member;
 use crate::rpc::{self, AuthenticateRequest, AuthenticateResponse};
 
+pub use changes::{Changes, Event, RecordHead, Revision};
 pub use kv::HeldWatch;
 pub use maintenance::{HashKv, Snapshot};
 pub use membership::Members;

@@ -5,7 +5,9 @@
 //! until the next meta page is written, so etcd may run during a read. The bucket `key` has one
 //! record for each revision, in order.
 
+mod ordered;
 mod scan;
+mod write;
 
 use std::collections::HashSet;
 use std::fs::File;
@@ -19,6 +21,7 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 pub(crate) use self::scan::Record;
+pub use self::write::Writer;
 use crate::member::Member;
 
 /// The bucket in which `mvcc` stores the revisions.
@@ -29,6 +32,8 @@ const REVISION_LEN: usize = 17;
 const MAGIC: u32 = 0xed0c_daed;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
+/// The flag of a leaf's element that is a bucket.
+const BUCKET: u32 = 1;
 /// The size of a page header. Each element after it has 16 bytes too.
 const HEADER: usize = 16;
 /// The maximum depth of a tree of pages.
@@ -360,9 +365,7 @@ fn meta(file: &File) -> Result<Meta, DbError> {
     let offsets = (0..=16).map(|page| if page == 0 { 0 } else { 2048 << (page - 1) });
     let valid = offsets.filter_map(|at| {
         let meta = head.get(at + HEADER..at + HEADER + 64)?;
-        let sum = meta.get(..56)?.iter().fold(0xcbf2_9ce4_8422_2325_u64, |sum, byte| {
-            (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
-        });
+        let sum = checksum(meta.get(..56)?);
         // The fields are: magic, version, page size, flags, root (16 bytes), free list, high-water
         // mark, transaction and checksum.
         let is_valid = u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum;
@@ -375,6 +378,12 @@ fn meta(file: &File) -> Result<Meta, DbError> {
         })
     });
     valid.max_by_key(|meta| meta.transaction).ok_or(DbError::NoMetaPage)
+}
+
+/// FNV-1a, which protects a meta page.
+fn checksum(bytes: &[u8]) -> u64 {
+    let step = |sum: u64, byte: &u8| (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
+    bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
 
 fn bytes_at<const N: usize>(bytes: &[u8], at: usize) -> Option<[u8; N]> {

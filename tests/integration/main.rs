@@ -15,6 +15,7 @@ mod backup;
 mod docs;
 mod doctor;
 mod golden;
+mod history;
 mod inputs;
 mod install;
 mod keeper;

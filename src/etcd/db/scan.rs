@@ -4,15 +4,13 @@
 //! the revisions are read in short runs, each of which is repeated if a commit fell into it. A
 //! record never changes, so the next run can continue in a newer transaction.
 
-use super::{BRANCH, Db, DbError, HEADER, LEAF, MAX_DEPTH, REVISION_LEN};
+use super::{BRANCH, BUCKET, Db, DbError, HEADER, LEAF, MAX_DEPTH, REVISION_LEN};
 use super::{bytes_at, field, leaf_element, u16_at, u32_at, u64_at};
 
 /// The most bytes of one run, which take about a millisecond if they are cached.
 const RUN_BYTES: usize = 1 << 20;
 /// How often in a row a commit may interrupt a run.
 const ATTEMPTS: u32 = 500;
-/// The flag of a leaf's element that is a bucket.
-const BUCKET: u32 = 1;
 
 /// One revision of one key.
 pub(crate) struct Record {
@@ -147,7 +145,7 @@ impl Db {
 }
 
 /// The first name under a branch's child, and the child's page.
-fn branch_element(page: &[u8], element: usize) -> Option<(&[u8], u64)> {
+pub(super) fn branch_element(page: &[u8], element: usize) -> Option<(&[u8], u64)> {
     let part = |at| usize::try_from(u32_at(page, element + at)?).ok();
     let name = element + part(0)?;
     Some((page.get(name..name + part(4)?)?, u64_at(page, element + 8)?))

@@ -1,6 +1,6 @@
 //! Backups in a directory and in object stores.
 
 mod buckets;
-mod common;
+pub mod common;
 mod local;
 mod released;

@@ -2,7 +2,7 @@
 //! that causes it.
 
 mod discovery;
-mod harness;
+pub mod harness;
 mod members;
 mod node;
 mod space;

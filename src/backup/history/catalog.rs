@@ -1,0 +1,199 @@
+//! What a store can restore, according to its manifests and the names of its segments.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::moment::Moment;
+use super::segment::{DIRECTORY, Segment, tag};
+use crate::error::Error;
+use crate::store::{Backup, Store};
+
+/// After a longer interruption, the times of the revisions that were caught up with are unknown.
+const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+
+/// The backups and the segments of a store.
+#[derive(Debug, Default)]
+pub struct Catalog {
+    /// The backups, oldest first.
+    pub backups: Vec<Backup>,
+    /// The segments, each with its size.
+    pub segments: BTreeMap<Segment, u64>,
+}
+
+/// A time in which every moment can be restored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Window {
+    /// The tag of its segments.
+    pub tag: String,
+    /// Its first revision.
+    pub first: i64,
+    /// Its last revision.
+    pub last: i64,
+    /// Its start.
+    pub from: Timestamp,
+    /// Its end.
+    pub until: Timestamp,
+}
+
+impl Window {
+    /// Its times in this zone, and its revisions.
+    #[must_use]
+    pub fn describe(&self, zone: &TimeZone) -> String {
+        // Both are rounded inwards, so that they can be given back as moments.
+        let time = |seconds: u64| {
+            let time = Timestamp::from_millis(seconds * 1000).to_jiff().unwrap_or_default();
+            time.display_with_offset(zone.to_offset(time))
+        };
+        let (from, until) = (self.from.as_millis().div_ceil(1000), self.until.as_millis() / 1000);
+        format!(
+            "{} to {} (revisions {} to {})",
+            time(from.min(until)),
+            time(until),
+            self.first,
+            self.last
+        )
+    }
+
+    /// How far a moment is from it: negative before it, and positive after it.
+    fn distance(&self, moment: Moment) -> i128 {
+        let outside = |at: i128, from: i128, to: i128| at - at.clamp(from, to.max(from));
+        match moment {
+            Moment::Latest => 0,
+            Moment::Revision(at) => outside(at.into(), self.first.into(), self.last.into()),
+            Moment::Time(at) => outside(
+                at.as_millis().into(),
+                self.from.as_millis().into(),
+                self.until.as_millis().into(),
+            ),
+        }
+    }
+}
+
+/// Joins segments in order as long as no revision is missing. Each run is described as one segment,
+/// and has its parts. With `pause`, a longer interruption ends a run too.
+pub(super) fn runs<'a>(
+    segments: impl IntoIterator<Item = &'a Segment>,
+    pause: Option<Duration>,
+) -> Vec<(Segment, Vec<&'a Segment>)> {
+    let mut all: Vec<(Segment, Vec<&Segment>)> = Vec::new();
+    for next in segments {
+        let joins = |run: &Segment| {
+            let is_prompt = pause.is_none_or(|pause| next.from.since(run.until) <= pause);
+            run.tag == next.tag && next.after <= run.last && is_prompt
+        };
+        match all.last_mut().filter(|(run, _)| joins(run)) {
+            Some((run, parts)) => {
+                run.last = run.last.max(next.last);
+                (run.from, run.until) = (run.from.min(next.from), run.until.max(next.until));
+                parts.push(next);
+            }
+            None => all.push((next.clone(), vec![next])),
+        }
+    }
+    all
+}
+
+/// The runs in which the time of each revision is known.
+pub(super) fn timed_runs<'a>(
+    segments: impl IntoIterator<Item = &'a Segment>,
+) -> Vec<(Segment, Vec<&'a Segment>)> {
+    runs(segments, Some(LONGEST_PAUSE))
+}
+
+/// A time by which a backup's revision had been reached. Its own is rounded down.
+pub(super) fn reached(backup: &Backup) -> Timestamp {
+    Timestamp::from_seconds(backup.manifest.taken.as_second() + 1)
+}
+
+impl Catalog {
+    /// Lists a store.
+    ///
+    /// # Errors
+    /// When it cannot be listed.
+    pub async fn of(store: &Store) -> Result<Self, Error> {
+        let parse = |(name, size): (String, u64)| Some((Segment::parse(&name)?, size));
+        let segments = store.objects_in(DIRECTORY).await?.into_iter().filter_map(parse).collect();
+        Ok(Self { backups: store.list().await?.backups, segments })
+    }
+
+    /// The backups of one lineage, oldest first.
+    pub(super) fn backups_of(&self, wanted: &str) -> impl DoubleEndedIterator<Item = &Backup> {
+        self.backups.iter().filter(move |it| tag(&it.manifest.cluster_lineage()) == wanted)
+    }
+
+    /// The segments of one lineage, in order.
+    pub(super) fn segments_of(&self, tag: &str) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.segments.keys().filter(move |it| it.tag == tag)
+    }
+
+    /// The windows, the one that ends last at the end. A backup outside of all has one of its own.
+    #[must_use]
+    pub fn windows(&self) -> Vec<Window> {
+        let mut all = Vec::new();
+        for (run, parts) in runs(self.segments.keys(), None) {
+            let is_inside = |it: &&Backup| (run.after..=run.last).contains(&it.manifest.revision);
+            let Some(base) = self.backups_of(&run.tag).find(is_inside) else { continue };
+            for (Segment { tag, after, last, from, until }, _) in timed_runs(parts) {
+                let (first, from) = (after.max(base.manifest.revision), from.max(reached(base)));
+                all.extend((first <= last).then(|| Window {
+                    tag,
+                    first,
+                    last,
+                    from: from.min(until),
+                    until,
+                }));
+            }
+        }
+        for backup in &self.backups {
+            let (tag, first) = (tag(&backup.manifest.cluster_lineage()), backup.manifest.revision);
+            if !all.iter().any(|it| it.tag == tag && (it.first..=it.last).contains(&first)) {
+                all.push(Window {
+                    tag,
+                    first,
+                    last: first,
+                    from: reached(backup),
+                    until: reached(backup),
+                });
+            }
+        }
+        all.sort_by_key(|window| (window.until, window.last));
+        all
+    }
+
+    /// The newest window with this moment. The error names the nearest ones.
+    pub(super) fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
+        let all = self.windows();
+        if let Some(window) = all.iter().rfind(|it| it.distance(moment) == 0) {
+            return Ok(window.clone());
+        }
+        let nearest = |sign: i128| {
+            let side = all.iter().filter(|it| it.distance(moment).signum() == sign);
+            side.min_by_key(|it| it.distance(moment).abs()).map(|it| it.describe(zone))
+        };
+        Err(Error::Config(match (nearest(1), nearest(-1)) {
+            (Some(before), Some(after)) => {
+                format!("that moment is in a gap; the nearest windows are {before}, and {after}")
+            }
+            (Some(last), None) => format!("that moment is after the last window, which is {last}"),
+            (None, Some(first)) => {
+                format!("that moment is before the first window, which is {first}")
+            }
+            (None, None) => "there is no backup".into(),
+        }))
+    }
+
+    /// The fewest segments with all revisions after one and up to another, if none is missing.
+    pub(super) fn cover(&self, tag: &str, mut after: i64, last: i64) -> Option<Vec<&Segment>> {
+        let (mut chosen, mut rest) = (Vec::new(), self.segments_of(tag).peekable());
+        while after < last {
+            let starting = std::iter::from_fn(|| rest.next_if(|it| it.after <= after));
+            let best = starting.max_by_key(|it| it.last).filter(|it| it.last > after)?;
+            after = best.last;
+            chosen.push(best);
+        }
+        Some(chosen)
+    }
+}

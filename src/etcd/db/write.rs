@@ -1,0 +1,166 @@
+//! Writes a new database as a snapshot, in constant memory.
+//!
+//! The records arrive in order, so each page is written once: the leaves, the branches above them,
+//! the root bucket, and last the two meta pages. No free list is stored, as with etcd's default.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
+use std::os::unix::fs::FileExt as _;
+
+use sha2::{Digest as _, Sha256};
+
+use super::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, checksum};
+use crate::snapshot::hex;
+
+const PAGE: usize = 4096;
+const META: u16 = 4;
+const VERSION: u32 = 2;
+const BUFFER: usize = 256 << 10;
+
+/// A snapshot that is being written.
+pub struct Writer {
+    out: BufWriter<File>,
+    /// The ID of the next page.
+    end: u64,
+    /// The elements of the next leaf, and then those of the next branch at each height.
+    levels: Vec<Level>,
+    /// The name and the header of each finished bucket.
+    buckets: Vec<(Vec<u8>, Vec<u8>)>,
+    leaf_flags: u32,
+}
+
+/// Names, each with a value or with the ID of a child page.
+#[derive(Default)]
+struct Level {
+    elements: Vec<(Vec<u8>, Vec<u8>)>,
+    bytes: usize,
+}
+
+impl Writer {
+    /// `file` must be empty, and open for reading and writing.
+    ///
+    /// # Errors
+    /// This and the other functions fail when the file cannot be written.
+    pub fn new(file: File) -> io::Result<Self> {
+        let mut out = BufWriter::with_capacity(BUFFER, file);
+        out.write_all(&[0; 2 * PAGE])?;
+        Ok(Self { out, end: 2, levels: Vec::new(), buckets: Vec::new(), leaf_flags: 0 })
+    }
+
+    /// The number of bytes so far.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.end * PAGE as u64
+    }
+
+    /// Adds a record to the current bucket. The names must ascend.
+    pub fn put(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
+        self.add(0, name.to_owned(), value.to_owned())
+    }
+
+    /// Makes a bucket of the records since the last one.
+    pub fn end_bucket(&mut self, name: &[u8]) -> io::Result<()> {
+        let root = self.end_tree()?;
+        // The second field is the sequence, which etcd does not use.
+        self.buckets.push((name.to_owned(), [root.to_le_bytes(), [0; 8]].concat()));
+        Ok(())
+    }
+
+    /// Completes the file, without syncing it. Returns its size, and the digest at its end in hex.
+    pub fn finish(mut self) -> io::Result<(u64, String)> {
+        self.buckets.sort();
+        self.leaf_flags = BUCKET;
+        for (name, header) in std::mem::take(&mut self.buckets) {
+            self.add(0, name, header)?;
+        }
+        let (root, size) = (self.end_tree()?, self.bytes());
+        let mut file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
+        for id in 0..2 {
+            let words = [MAGIC, VERSION, PAGE as u32, 0].map(u32::to_le_bytes).concat();
+            let fields = [root, 0, u64::MAX, self.end, id].map(u64::to_le_bytes).concat();
+            let meta = [words, fields].concat();
+            let page =
+                [&header(id, META, 0, 0)[..], &meta, &checksum(&meta).to_le_bytes()].concat();
+            file.write_all_at(&page, id * PAGE as u64)?;
+        }
+        file.rewind()?;
+        let (mut hasher, mut buffer) = (Sha256::new(), vec![0; BUFFER]);
+        while let read @ 1.. = file.read(&mut buffer)? {
+            hasher.update(buffer.get(..read).unwrap_or_default());
+        }
+        let digest = hasher.finalize();
+        file.write_all(&digest)?;
+        Ok((size + digest.len() as u64, hex(&digest)))
+    }
+
+    fn add(&mut self, height: usize, name: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
+        if self.levels.len() <= height {
+            self.levels.push(Level::default());
+        }
+        let Some(level) = self.levels.get_mut(height) else { return Ok(()) };
+        let (bytes, used) = (HEADER + name.len() + value.len(), HEADER + level.bytes);
+        let room = used.next_multiple_of(PAGE);
+        // A page that would be poorly filled grows instead, or the file could exceed the quota.
+        let is_full = used + bytes > room && (room - used) * 8 <= room;
+        // bbolt needs two children in each branch, so two stay for the next.
+        let kept = if height == 0 { 0 } else { 2 };
+        let mut full = Vec::new();
+        if is_full && level.elements.len() > 2 * kept {
+            full.extend(level.elements.drain(..level.elements.len() - kept));
+            level.bytes = level.elements.iter().map(|(a, b)| HEADER + a.len() + b.len()).sum();
+        }
+        level.elements.push((name, value));
+        level.bytes += bytes;
+        if full.is_empty() { Ok(()) } else { self.write_child(height, full) }
+    }
+
+    /// Writes the remaining pages of a tree, and returns the ID of its root.
+    fn end_tree(&mut self) -> io::Result<u64> {
+        for height in 0.. {
+            let level = self.levels.get_mut(height).map(std::mem::take).unwrap_or_default();
+            if height + 1 >= self.levels.len() {
+                self.levels.clear();
+                return self.write_page(height, &level.elements);
+            }
+            self.write_child(height, level.elements)?;
+        }
+        Ok(0)
+    }
+
+    fn write_child(&mut self, height: usize, elements: Vec<(Vec<u8>, Vec<u8>)>) -> io::Result<()> {
+        let id = self.write_page(height, &elements)?;
+        let first = elements.into_iter().next().unwrap_or_default().0;
+        self.add(height + 1, first, id.to_le_bytes().into())
+    }
+
+    fn write_page(&mut self, height: usize, elements: &[(Vec<u8>, Vec<u8>)]) -> io::Result<u64> {
+        let word =
+            |number: usize| u32::try_from(number).map(u32::to_le_bytes).map_err(io::Error::other);
+        let (mut index, mut data) = (Vec::new(), Vec::new());
+        for (name, value) in elements {
+            let offset = word(elements.len() * HEADER - index.len() + data.len())?;
+            data.extend_from_slice(name);
+            if height == 0 {
+                let flags = self.leaf_flags.to_le_bytes();
+                index.extend([flags, offset, word(name.len())?, word(value.len())?].as_flattened());
+                data.extend_from_slice(value);
+            } else {
+                index.extend([offset, word(name.len())?].as_flattened().iter().chain(value));
+            }
+        }
+        let length = HEADER + index.len() + data.len();
+        let (id, pages) = (self.end, length.div_ceil(PAGE));
+        let count = u16::try_from(elements.len()).map_err(io::Error::other)?;
+        let overflow = u32::from_le_bytes(word(pages - 1)?);
+        data.resize(data.len() + pages * PAGE - length, 0);
+        let head = header(id, if height == 0 { LEAF } else { BRANCH }, count, overflow);
+        [head, index, data].iter().try_for_each(|part| self.out.write_all(part))?;
+        self.end += pages as u64;
+        Ok(id)
+    }
+}
+
+fn header(id: u64, flags: u16, count: u16, overflow: u32) -> Vec<u8> {
+    [&id.to_le_bytes()[..], &flags.to_le_bytes(), &count.to_le_bytes(), &overflow.to_le_bytes()]
+        .concat()
+}

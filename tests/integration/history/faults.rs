@@ -1,0 +1,162 @@
+//! Interruptions leave either no trace or a named gap, and never a wrong snapshot.
+
+use std::fs;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use etcd_operator_backup::history::Moment;
+use etcd_operator_backup::{NoLimit, SpaceCheck, SpaceError};
+use etcd_operator_types::Timestamp;
+
+use super::harness::{DAY, History, State, Writes, now};
+use crate::doctor::harness::Cluster;
+use crate::keeper::common::{etcd_bin, wait_for};
+
+fn restores(history: &History, state: &State) {
+    history.restore(Moment::Revision(state.revision), state, &etcd_bin("etcd"));
+}
+
+#[track_caller]
+fn refuses(history: &History, moment: Moment, phrase: &str) {
+    let error = history.extract(moment).unwrap_err().to_string();
+    assert!(error.contains(phrase), "{error}");
+}
+
+#[derive(Default)]
+struct Disk(AtomicBool);
+
+impl SpaceCheck for Disk {
+    fn check(&self, _: u64) -> Result<(), SpaceError> {
+        if self.0.load(Relaxed) { Err(SpaceError::other("the disk is full")) } else { Ok(()) }
+    }
+}
+
+#[test]
+fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_disk() {
+    let (mut cluster, history, mut writes) =
+        (Cluster::start(3, &[]), History::new(), Writes::new());
+    let first = history.record(&cluster);
+    first.says("took the backup");
+    let mut states = vec![writes.make(&cluster.members[0], 100)];
+    drop(first);
+    states.push(writes.make(&cluster.members[0], 100));
+
+    let disk = Arc::new(Disk::default());
+    let (one, other) =
+        (history.record_with(&cluster, DAY, now, disk.clone()), history.record(&cluster));
+    states.push(writes.make(&cluster.members[0], 100));
+    history.reaches(states[2].revision, &other);
+    drop(other);
+
+    one.says("watching");
+    let watched = cluster.members.iter().position(|it| one.log().contains(&it.url)).unwrap();
+    assert_ne!(cluster.members[watched].name, cluster.leader().name);
+    cluster.members[watched].stop();
+    let alive = &cluster.members[(watched + 1) % 3];
+    states.push(writes.make(alive, 100));
+    history.reaches(states[3].revision, &one);
+
+    disk.0.store(true, Relaxed);
+    states.push(writes.make(alive, 100));
+    one.says("the disk is full");
+    disk.0.store(false, Relaxed);
+    history.reaches(states[4].revision, &one);
+    assert_eq!(history.catalog().backups.len(), 1, "{}", one.log());
+    states.iter().for_each(|state| restores(&history, state));
+}
+
+#[test]
+fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
+    let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
+    let member = &cluster.members[0];
+    writes.make(member, 10);
+    let recording = history.record(&cluster);
+    recording.says("took the backup");
+    let before = writes.make(member, 50);
+    history.reaches(before.revision, &recording);
+    drop(recording);
+    let (lost, compacted) = (writes.make(member, 50), writes.make(member, 50));
+    member.etcdctl(&["compact", "--physical", &compacted.revision.to_string()]);
+
+    let recording = history.record(&cluster);
+    recording.says("are not recorded");
+    recording.says("took the backup");
+    let [middle, after] = [(); 2].map(|()| {
+        let state = writes.make(member, 50);
+        history.reaches(state.revision, &recording);
+        state
+    });
+    drop(recording);
+    [&before, &after].iter().for_each(|state| restores(&history, state));
+    let nearest = format!("to {}), and ", before.revision);
+    refuses(&history, Moment::Revision(lost.revision), &nearest);
+    refuses(&history, Moment::Revision(2), "before the first window");
+    refuses(&history, Moment::Time(now() + DAY), "after the last window");
+
+    let segments = history.catalog().segments;
+    let has = |revision| {
+        segments.keys().find(|it| it.after < revision && revision <= it.last).unwrap().name()
+    };
+    let (name, moment) = (has(middle.revision), Moment::Revision(after.revision));
+    let (file, other) = (history.path().join(&name), history.path().join(has(before.revision)));
+    let bytes = fs::read(&file).unwrap();
+    fs::write(&file, &bytes[..bytes.len() - 9]).unwrap();
+    refuses(&history, moment, &format!("{name} is truncated"));
+    fs::copy(other, &file).unwrap();
+    refuses(&history, moment, &format!("{name} was written as"));
+    fs::remove_file(&file).unwrap();
+    refuses(&history, moment, "after the last window");
+}
+
+#[test]
+fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
+    let (mut cluster, history, mut writes) =
+        (Cluster::start(1, &[]), History::new(), Writes::new());
+    let recording = history.record(&cluster);
+    recording.says("took the backup");
+    let old = writes.make(&cluster.members[0], 50);
+    history.reaches(old.revision, &recording);
+    drop(recording);
+
+    cluster.members[0].stop();
+    fs::remove_dir_all(cluster.members[0].root.join("data")).unwrap();
+    cluster.start_all();
+    for count in [10, 100] {
+        writes.make(&cluster.members[0], count);
+        history.record(&cluster).says("ended: etcd does not have the revision");
+    }
+    history.restore(Moment::Latest, &old, &etcd_bin("etcd"));
+}
+
+#[test]
+fn old_segments_are_merged_and_the_window_moves_on() {
+    static HOURS: AtomicU64 = AtomicU64::new(0);
+    fn clock() -> Timestamp {
+        now() + Duration::from_secs(3600 * HOURS.load(Relaxed))
+    }
+    let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
+    let mut record_at = |hours| {
+        HOURS.store(hours, Relaxed);
+        let recording = history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+        recording.says("took the backup");
+        let [state, _] = [(); 2].map(|()| {
+            let state = writes.make(&cluster.members[0], 50);
+            history.reaches(state.revision, &recording);
+            state
+        });
+        state
+    };
+    let first = record_at(0);
+    let recorded = Vec::from_iter(history.catalog().segments.into_keys());
+    let second = record_at(10);
+    let left = || recorded.iter().filter(|it| history.path().join(it.name()).exists()).count();
+    // The turn of an hour may fall between them, and leave one by itself.
+    wait_for("the merge", String::new, || (left() <= 1).then_some(()));
+    restores(&history, &first);
+
+    let third = record_at(36);
+    assert_eq!(history.catalog().backups.len(), 2);
+    refuses(&history, Moment::Revision(first.revision), "before the first window");
+    [second, third].iter().for_each(|state| restores(&history, state));
+}

@@ -1,0 +1,230 @@
+//! A recorder, random writes, and the comparison of a snapshot with its source.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use etcd_client::{DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
+use etcd_operator_backup::history::{Catalog, Extracted, Moment, Notice, Recorder, extract};
+use etcd_operator_backup::{DiskReserve, Error, NoLimit, SpaceCheck, Store};
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_types::Timestamp;
+use jiff::tz::TimeZone;
+
+use crate::backup::common::request;
+use crate::doctor::harness::{Cluster, Member};
+use crate::keeper::common::wait_for;
+
+pub const DAY: Duration = Duration::from_secs(86_400);
+
+pub fn now() -> Timestamp {
+    Timestamp::from_jiff(jiff::Timestamp::now()).unwrap()
+}
+
+fn runtime() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
+}
+
+/// A directory with a continuous backup.
+pub struct History(tempfile::TempDir);
+
+/// A running recorder. It is stopped without notice when it is dropped.
+pub struct Recording {
+    log: Arc<Mutex<String>>,
+    running: Option<(tokio::sync::oneshot::Sender<()>, std::thread::JoinHandle<()>)>,
+}
+
+impl History {
+    pub fn new() -> Self {
+        Self(tempfile::tempdir_in("/dev/shm").unwrap())
+    }
+
+    pub fn path(&self) -> &Path {
+        self.0.path()
+    }
+
+    fn store(&self) -> Store {
+        Store::directory(self.path()).unwrap()
+    }
+
+    pub fn record(&self, cluster: &Cluster) -> Recording {
+        self.record_with(cluster, DAY, now, Arc::new(NoLimit))
+    }
+
+    pub fn record_with(
+        &self,
+        cluster: &Cluster,
+        window: Duration,
+        clock: fn() -> Timestamp,
+        space: Arc<dyn SpaceCheck>,
+    ) -> Recording {
+        let urls = Vec::from_iter(cluster.members.iter().map(|it| it.url.clone()));
+        let (store, log) = (self.store(), Arc::new(Mutex::new(String::new())));
+        let ((stop, stopped), shared) = (tokio::sync::oneshot::channel(), Arc::clone(&log));
+        let record = async move {
+            let mut members = Vec::new();
+            for url in urls {
+                members.push(EtcdClient::like_etcdctl(&url, None).await.unwrap());
+            }
+            let say = |line: String| *shared.lock().unwrap() += &(line + "\n");
+            let notify = |notice: Notice<'_>| say(notice.to_string());
+            let request =
+                &etcd_operator_backup::Request { cluster_id: None, ..request("continuous") };
+            let recorder = Recorder {
+                members: &members,
+                store: &store,
+                space: &*space,
+                request,
+                window,
+                clock,
+                notify: &notify,
+            };
+            tokio::select! {
+                Err(error) = recorder.run() => say(format!("ended: {error}")),
+                _ = stopped => {}
+            }
+        };
+        Recording { log, running: Some((stop, std::thread::spawn(|| runtime().block_on(record)))) }
+    }
+
+    pub fn catalog(&self) -> Catalog {
+        runtime().block_on(Catalog::of(&self.store())).unwrap()
+    }
+
+    /// Waits until this revision can be restored.
+    pub fn reaches(&self, revision: i64, recording: &Recording) {
+        let has_it = |catalog: Catalog| catalog.windows().iter().any(|it| it.last >= revision);
+        wait_for("the recorder", || recording.log(), || has_it(self.catalog()).then_some(()));
+    }
+
+    pub fn extract(&self, moment: Moment) -> Result<(Extracted, tempfile::TempDir), Error> {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
+        Ok((runtime().block_on(extract(&self.store(), moment, &TimeZone::UTC, &space))?, dir))
+    }
+
+    /// Starts an etcd of this moment, after checking that it serves what the source did.
+    #[track_caller]
+    pub fn restore(&self, moment: Moment, expected: &State, program: &Path) -> Cluster {
+        let (snapshot, _dir) = self.extract(moment).unwrap();
+        assert_eq!(snapshot.revision, expected.revision);
+        let mut cluster = Cluster::new(1, "http", &[]);
+        let member = &mut cluster.members[0];
+        member.program = PathBuf::from(program);
+        let initial = format!("--initial-cluster=m0={}", member.peer);
+        let mut etcdutl = Command::new(program.with_file_name("etcdutl"));
+        etcdutl.args(["snapshot", "restore", "--name=m0", &initial]).arg(&snapshot.file);
+        etcdutl.args(["--initial-advertise-peer-urls", &member.peer, "--data-dir"]);
+        let output = etcdutl.arg(member.root.join("data")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        cluster.start_all();
+        let found = State::of(&cluster.members[0], 0);
+        assert_eq!(
+            (found.revision, found.records.len()),
+            (expected.revision, expected.records.len())
+        );
+        assert!(found.records == expected.records, "the keys differ at {}", expected.revision);
+        cluster
+    }
+}
+
+impl Recording {
+    pub fn log(&self) -> String {
+        self.log.lock().unwrap().clone()
+    }
+
+    pub fn says(&self, phrase: &str) {
+        wait_for(phrase, || self.log(), || self.log().contains(phrase).then_some(()));
+    }
+}
+
+impl Drop for Recording {
+    fn drop(&mut self) {
+        let (stop, thread) = self.running.take().unwrap();
+        drop(stop);
+        let _ = thread.join();
+    }
+}
+
+/// A key, its value, and its creation, modification, version and lease.
+type Record = (Vec<u8>, Vec<u8>, [i64; 4]);
+
+/// All that etcd serves at one revision.
+pub struct State {
+    pub revision: i64,
+    pub records: Vec<Record>,
+}
+
+impl State {
+    /// Revision 0 is the current one.
+    pub fn of(member: &Member, revision: i64) -> Self {
+        let options = Some(GetOptions::new().with_all_keys().with_revision(revision));
+        let all = member.call(async |etcd| {
+            etcd.kv_client().max_decoding_message_size(1 << 30).get("", options).await.unwrap()
+        });
+        let record = |it: &etcd_client::KeyValue| {
+            let numbers = [it.create_revision(), it.mod_revision(), it.version(), it.lease()];
+            (it.key().to_owned(), it.value().to_owned(), numbers)
+        };
+        let revision = if revision == 0 { all.header().unwrap().revision() } else { revision };
+        Self { revision, records: all.kvs().iter().map(record).collect() }
+    }
+}
+
+/// Writes that depend only on `TEST_SEED`.
+pub struct Writes(u64);
+
+impl Writes {
+    pub fn new() -> Self {
+        let seed = std::env::var("TEST_SEED").ok().and_then(|it| it.parse().ok()).unwrap_or(1_u64);
+        Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
+    }
+
+    pub fn below(&mut self, limit: u64) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        (self.0 >> 16) % limit
+    }
+
+    /// Puts, transactions, deletions of keys and of ranges, and leases that are granted and revoked.
+    pub fn make(&mut self, member: &Member, count: usize) -> State {
+        member.call(async |etcd| {
+            let mut lease = etcd.lease_grant(777, None).await.unwrap().id();
+            for _ in 0..count {
+                let key = format!("/{}/{}", self.below(40), self.below(100));
+                let size = match self.below(200) {
+                    0 => 900_000,
+                    1..10 => 0,
+                    _ => self.below(5000),
+                };
+                let value = vec![self.below(256) as u8; size as usize];
+                let range = Some(DeleteOptions::new().with_prefix());
+                match self.below(100) {
+                    0..2 => {
+                        drop(etcd.delete(format!("/{}/", self.below(40)), range).await.unwrap())
+                    }
+                    2..10 => drop(etcd.delete(key, None).await.unwrap()),
+                    10..12 => {
+                        etcd.lease_revoke(lease).await.unwrap();
+                        lease = etcd.lease_grant(777, None).await.unwrap().id();
+                    }
+                    12..25 => drop(
+                        etcd.put(key, value, Some(PutOptions::new().with_lease(lease)))
+                            .await
+                            .unwrap(),
+                    ),
+                    25..40 => {
+                        let puts = (0..self.below(100))
+                            .map(|n| TxnOp::put(format!("{key}/{n}"), [n as u8; 300], None));
+                        let all = Vec::from_iter(puts.chain([TxnOp::delete(key.clone(), None)]));
+                        etcd.txn(Txn::new().and_then(all)).await.unwrap();
+                    }
+                    _ => drop(etcd.put(key, value, None).await.unwrap()),
+                }
+            }
+        });
+        State::of(member, 0)
+    }
+}

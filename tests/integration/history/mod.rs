@@ -1,0 +1,6 @@
+//! Continuous backup against real etcd. What etcd served at a revision is the reference for each
+//! snapshot of that revision.
+
+mod faults;
+mod fold;
+mod harness;
