@@ -92,6 +92,7 @@ fn a_slow_disk_loses_the_leadership_and_a_renewed_ca_is_rolled_out() {
         fixture.until("the leadership and the relay leave", LIMIT, || {
             fixture.leader() != slow.name && home(slow) != own
         });
+        fixture.until("the status settles", LIMIT, || plugin(&fixture, &["status"]).0 == 0);
         assert_says(plugin(&fixture, &["status"]), 0, &["SlowDisk", "the disk of cp2"]);
     });
     assert_unnoticed("a slow disk", &report);
