@@ -51,8 +51,7 @@ pub(crate) fn describe(error: &kube::Error) -> String {
         }
         error if is_database_full(error) => {
             "etcd's database has reached its quota, and refuses all writes (alarm NOSPACE). Run \
-             `etcdctl compact`, `etcdctl defrag` on one member at a time, and `etcdctl alarm \
-             disarm`; docs/kubeadm.md#if-etcd-is-out-of-space has the commands"
+             `etcd-operator doctor --fix` as root on a control-plane node"
                 .into()
         }
         kube::Error::Api(status) => status.message.clone(),

@@ -152,20 +152,23 @@ fn what_fills_an_adopted_database_is_named_while_nothing_can_be_written() {
         fixture.read("etcdmember", "kube-etcd-cp1").unwrap()["status"]["topConsumer"]["namespace"]
             == "shop"
     });
-    fixture.until("the database is full", LIMIT, || {
-        fill(300..1000) && space::create(&fixture, 0).is_err()
-    });
-
     let top = "reports.example.com in namespace shop";
+    // The operator frees the unused pages at the first alarm, so the database is filled again.
+    fixture.until("DatabaseFull names it", LIMIT, || {
+        let stored = "/registry/example.com/reports/shop/";
+        let count = ["get", stored, "--prefix", "--keys-only"];
+        let keys = fixture.bed.etcdctl(&fixture.endpoints()[0], &count);
+        let Ok(first) = keys.map(|keys| keys.matches(stored).count()) else { return false };
+        fill(first..1000);
+        let controllers = "--selector=app.kubernetes.io/component=controller";
+        let log = fixture.bed.kubectl(&["logs", "-n", "kube-system", "--tail=20", controllers]);
+        log.unwrap_or_default().lines().any(|it| it.contains("DatabaseFull") && it.contains(top))
+    });
+    assert!(space::create(&fixture, 0).is_err());
     assert_says(plugin(&fixture, &["usage"]), 0, &["reports.example.com", "shop", "LARGEST"]);
     assert_says(
         doctor(node, &fixture, &["--fix", "--yes"]),
         3,
         &[top, "the operator runs this cluster"],
     );
-    fixture.until("DatabaseFull names it", LIMIT, || {
-        let controllers = "--selector=app.kubernetes.io/component=controller";
-        let log = fixture.bed.kubectl(&["logs", "-n", "kube-system", "--tail=20", controllers]);
-        log.unwrap_or_default().lines().any(|it| it.contains("DatabaseFull") && it.contains(top))
-    });
 }

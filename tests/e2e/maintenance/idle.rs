@@ -1,7 +1,7 @@
 //! After the pivot, under 50 writes per second from other clients, the operator writes nothing and
 //! changes no membership.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::usage::{audited_writes, node_requests, resource_usage};
 use crate::support::{Fixture, assert_clean};
@@ -29,7 +29,7 @@ fn an_idle_operator_writes_nothing() {
         before.len()
     );
     let lists = node_requests(&nodes, "list");
-    let verdict = fixture.under_witness(Some(3), |_| {}, || std::thread::sleep(IDLE_TIME));
+    let verdict = fixture.under_witness(Some(3), |_| {}, || print_status_changes(&fixture));
     assert_clean(&verdict);
     let written: Vec<String> =
         requests().split_off(before.len()).into_iter().filter(|r| !r.contains("leases")).collect();
@@ -47,6 +47,22 @@ fn an_idle_operator_writes_nothing() {
             "  {process}: {rss:.0} MiB resident, {:.2} % of a core",
             100.0 * spent / IDLE_TIME.as_secs_f64()
         );
+    }
+}
+
+/// Waits for the idle time. The audit log has no bodies, so this shows what a write has changed.
+fn print_status_changes(fixture: &Fixture) {
+    let members = || fixture.bed.kubectl(&["get", "etcdmembers", "-A", "-o", "yaml"]).unwrap();
+    let (started, mut before) = (Instant::now(), members());
+    while started.elapsed() < IDLE_TIME {
+        std::thread::sleep(Duration::from_secs(5));
+        let now = members();
+        for (sign, text, other) in [('-', &before, &now), ('+', &now, &before)] {
+            let count = |text: &str, line: &str| text.lines().filter(|it| *it == line).count();
+            let changed = text.lines().filter(|line| count(text, line) > count(other, line));
+            changed.for_each(|line| println!("{sign}{line}"));
+        }
+        before = now;
     }
 }
 

@@ -84,7 +84,13 @@ impl Fixture {
     #[must_use]
     pub fn leader(&self) -> String {
         let nodes = self.bed.options().all();
-        nodes.into_iter().find(|n| self.leads(&n.url(2379))).expect("a leader").name
+        let mut leader = None;
+        // The leadership may move while the members are asked in turn.
+        self.until("a member leads", Duration::from_secs(30), || {
+            leader = nodes.iter().find(|n| self.leads(&n.url(2379)));
+            leader.is_some()
+        });
+        leader.expect("a leader").name.clone()
     }
 
     /// Makes boot etcd the leader.
