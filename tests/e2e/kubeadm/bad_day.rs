@@ -92,6 +92,7 @@ fn a_slow_disk_loses_the_leadership_and_a_renewed_ca_is_rolled_out() {
         fixture.until("the leadership and the relay leave", LIMIT, || {
             fixture.leader() != slow.name && home(slow) != own
         });
+        fixture.until("the status settles", LIMIT, || plugin(&fixture, &["status"]).0 == 0);
         assert_says(plugin(&fixture, &["status"]), 0, &["SlowDisk", "the disk of cp2"]);
     });
     assert_unnoticed("a slow disk", &report);
@@ -151,20 +152,23 @@ fn what_fills_an_adopted_database_is_named_while_nothing_can_be_written() {
         fixture.read("etcdmember", "kube-etcd-cp1").unwrap()["status"]["topConsumer"]["namespace"]
             == "shop"
     });
-    fixture.until("the database is full", LIMIT, || {
-        fill(300..1000) && space::create(&fixture, 0).is_err()
-    });
-
     let top = "reports.example.com in namespace shop";
+    // The operator frees the unused pages at the first alarm, so the database is filled again.
+    fixture.until("DatabaseFull names it", LIMIT, || {
+        let stored = "/registry/example.com/reports/shop/";
+        let count = ["get", stored, "--prefix", "--keys-only"];
+        let keys = fixture.bed.etcdctl(&fixture.endpoints()[0], &count);
+        let Ok(first) = keys.map(|keys| keys.matches(stored).count()) else { return false };
+        fill(first..1000);
+        let controllers = "--selector=app.kubernetes.io/component=controller";
+        let log = fixture.bed.kubectl(&["logs", "-n", "kube-system", "--tail=20", controllers]);
+        log.unwrap_or_default().lines().any(|it| it.contains("DatabaseFull") && it.contains(top))
+    });
+    assert!(space::create(&fixture, 0).is_err());
     assert_says(plugin(&fixture, &["usage"]), 0, &["reports.example.com", "shop", "LARGEST"]);
     assert_says(
         doctor(node, &fixture, &["--fix", "--yes"]),
         3,
         &[top, "the operator runs this cluster"],
     );
-    fixture.until("DatabaseFull names it", LIMIT, || {
-        let controllers = "--selector=app.kubernetes.io/component=controller";
-        let log = fixture.bed.kubectl(&["logs", "-n", "kube-system", "--tail=20", controllers]);
-        log.unwrap_or_default().lines().any(|it| it.contains("DatabaseFull") && it.contains(top))
-    });
 }
