@@ -30,6 +30,7 @@ use crate::member::seat;
 use crate::mode::Mode;
 use crate::problem::Problem;
 use crate::provision::{Inputs, Report};
+use crate::tasks::recording::Recorders;
 use crate::tasks::{Tasks, backup, preflight, snapshot, wal_check};
 use crate::validate::validate;
 use crate::{kubeadm, relay};
@@ -51,6 +52,7 @@ pub(crate) struct Reconciler {
     api_servers: ApiServerTracker,
     monitor: Monitor,
     tasks: Tasks,
+    recorders: Recorders,
     boot_tasks: BootTasks,
     kubeadm_tasks: kubeadm::Tasks,
 }
@@ -65,6 +67,7 @@ impl Reconciler {
             api_servers: ApiServerTracker::default(),
             monitor: Monitor::default(),
             tasks: Tasks::default(),
+            recorders: Recorders::default(),
             boot_tasks: BootTasks::default(),
             kubeadm_tasks: kubeadm::Tasks::default(),
         }
@@ -116,6 +119,8 @@ impl Reconciler {
         report.problems.extend(count_connections(&self.agent.args, member, status).err());
         self.monitor.observe(&context, previous, status);
         self.run_tasks(&context, &mut report);
+        let recordings = self.recorders.reconcile(&context, &report.status.backups);
+        report.status.recordings = report.record(recordings).unwrap_or_default();
         self.last_status = Arc::new(report.status.clone());
         report
     }

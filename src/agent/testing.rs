@@ -63,6 +63,7 @@ pub(crate) fn member() -> EtcdMember {
             drill: None,
             evicted: None,
             backups: Vec::new(),
+            recordings: Vec::new(),
             evictions: 0,
             node_gone: false,
         },

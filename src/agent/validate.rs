@@ -64,6 +64,13 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         lower_id("spec.drill.id", &drill.id)?;
         check_remote("spec.drill.remote", drill.remote.as_ref())?;
     }
+    count("spec.recordings", spec.recordings.len())?;
+    for (index, request) in spec.recordings.iter().enumerate() {
+        // It names a directory.
+        name(&format!("spec.recordings[{index}].name"), &request.name)?;
+        let field = format!("spec.recordings[{index}].windowSeconds");
+        require(request.window_seconds >= 1, &field, "must be at least 1")?;
+    }
     Ok(check_backups(&spec.backups)?)
 }
 
@@ -103,7 +110,10 @@ fn check_relay(relay: &RelaySpec) -> Checked {
 }
 
 fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Checked {
-    let is_valid = remote.is_none_or(|it| it.url.starts_with("https://") && it.db_bytes >= 0);
+    let is_valid = remote.is_none_or(|it| {
+        let chain = it.chain.iter().flat_map(|chain| [&chain.snapshot, &chain.changes]);
+        chain.chain([&it.url]).all(|url| url.starts_with("https://")) && it.db_bytes >= 0
+    });
     require(is_valid, field, "must have an https:// URL and a size that is not negative")
 }
 

@@ -1,6 +1,7 @@
 //! EtcdBackup: what is backed up, when, where to, and how much is retained. Field names of v1beta2
 //! are kept (`docs/reference/compatibility.md`).
 
+mod continuous;
 mod store;
 
 use kube::{CustomResource, KubeSchema};
@@ -11,6 +12,7 @@ use crate::condition::Condition;
 use crate::member::BackupTaken;
 use crate::serde_helpers::is_zero;
 
+pub use continuous::{Continuous, Recording, RecordingRequest, RestorableWindow, restorable};
 pub use store::{AbsStore, Bucket, GcsStore, S3Store};
 
 /// Specification of the backup: the cluster, the schedule, the storage and the retention.
@@ -21,8 +23,8 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
     kind = "EtcdBackup",
     plural = "etcdbackups",
     shortname = "etcdb",
-    doc = "EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on \
-           nodes or in an object store. Deleting an EtcdBackup does not delete its backups.",
+    doc = "EtcdBackup takes backups of an EtcdCluster, once, on a schedule or continuously, and \
+           stores them on nodes or in an object store. Deleting an EtcdBackup does not delete its backups.",
     namespaced,
     status = "EtcdBackupStatus",
     derive = "PartialEq",
@@ -55,6 +57,12 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
         (has(self.clusterName) && self.clusterName == oldSelf.clusterName)")
     .message("spec.clusterName: cannot be changed, because the existing backups belong to that \
               cluster; create another EtcdBackup"))]
+#[x_kube(validation = Rule::new("!has(self.continuous) || !has(self.backupPolicy) || \
+        !(has(self.backupPolicy.schedule) || has(self.backupPolicy.backupIntervalInSecond) || \
+        has(self.backupPolicy.maxBackups) || has(self.backupPolicy.maxAgeInSecond))")
+    .message("spec.continuous: its window decides when snapshots are taken and deleted, so \
+              spec.backupPolicy may have only timeoutInSecond; use another EtcdBackup for a \
+              schedule"))]
 pub struct EtcdBackupSpec {
     /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
     /// the cluster that serves at `etcdEndpoints`. Immutable once set.
@@ -76,10 +84,16 @@ pub struct EtcdBackupSpec {
     /// and depends on no other service.
     #[serde(default)]
     pub storage_type: StorageType,
-    /// Schedule and retention of the backups. If unset, a single backup is taken immediately.
+    /// Records every change within ten seconds, so that any moment of a window can be restored.
+    /// Snapshots are taken and deleted as the window requires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub continuous: Option<Continuous>,
+    /// Schedule and retention of the backups. Without this and `continuous`, a single backup is
+    /// taken immediately.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_policy: Option<BackupPolicy>,
-    /// Prevents new backups from starting while true. A backup in progress still finishes.
+    /// Prevents new backups from starting while true, and stops a continuous one. A snapshot in
+    /// progress still finishes.
     #[serde(default)]
     pub suspend: bool,
     /// Periodic restore test of the newest backup: a temporary etcd is started from it on a
@@ -235,6 +249,9 @@ pub struct EtcdBackupStatus {
     /// All copies of the newest backup, the one with the highest revision first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newest: Vec<Copy>,
+    /// The copies of a continuous backup, and what each can restore.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recordings: Vec<Recording>,
     /// The run in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<Run>,

@@ -10,7 +10,7 @@ mod spec;
 mod status;
 
 pub use backup::{
-    BackupReport, BackupRequest, BackupTaken, DrillReport, DrillRequest, RemoteBackup,
+    BackupReport, BackupRequest, BackupTaken, DrillReport, DrillRequest, RemoteBackup, RemoteChain,
     RestoreReport, RestoreRequest, RestoreStep, SnapshotStatus,
 };
 pub use boot::{BootDrain, BootDrainStep, BootSpec, BootStatus};

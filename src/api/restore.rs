@@ -49,6 +49,11 @@ pub const PREFIX: &str = "restore-";
     .message("spec.abs: required when spec.backupStorageType is ABS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("has(self.gcs) == (self.backupStorageType == 'GCS')")
     .message("spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise"))]
+#[x_kube(validation = Rule::new("!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) \
+        ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : \
+        '').endsWith('.db.zst')")
+    .message("spec.to: a file has only one moment; name the EtcdBackup, or the directory or prefix \
+              of a continuous backup"))]
 pub struct EtcdRestoreSpec {
     /// The EtcdCluster to restore, in the same namespace. It keeps serving until its data is
     /// replaced.
@@ -73,6 +78,14 @@ pub struct EtcdRestoreSpec {
     /// `path` names the backup file, as in an EtcdBackup's `status.newest` without `gs://`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gcs: Option<GcsStore>,
+    /// The moment of a continuous backup to restore: a revision, or a time in RFC 3339 format such
+    /// as `2026-12-27T09:40:00Z`. Defaults to its last one. The backup is named by `node.backupName`,
+    /// or by a path without a file name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[x_kube(validation = Rule::new("self.size() <= 40 && self.matches('^([1-9][0-9]{0,17}|\
+            [0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9.]{2,12}(Z|[+-][0-9]{2}:[0-9]{2}))$')")
+        .message("spec.to: must be a revision in quotes, or a time such as 2026-12-27T09:40:00Z"))]
+    pub to: Option<String>,
 }
 
 impl EtcdRestoreSpec {
@@ -100,8 +113,8 @@ pub struct ClusterRef {
 #[x_kube(validation = Rule::new("(self.nodeName != '') == (self.path != '')")
     .message("spec.node: nodeName and path must be set together"))]
 pub struct NodeBackup {
-    /// Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName`
-    /// and `path`.
+    /// Name of an EtcdBackup whose newest backup is restored, or the moment `spec.to`. Mutually
+    /// exclusive with `nodeName` and `path`.
     #[serde(default)]
     pub backup_name: String,
     /// Name of the node that stores `path`.

@@ -73,6 +73,30 @@ impl Bucket {
     /// When there is no such backup, or the store does not respond.
     pub async fn signed(&self, valid: Duration) -> Result<(Manifest, String), Error> {
         let field = self.provider.field();
+        let url = self.signed_url(valid).await?;
+        let ((objects, _), object) = self.objects()?;
+        let parts: Vec<_> = object.parts().collect();
+        let name =
+            parts.split_last().and_then(|(file, dir)| Some((Name::parse(file.as_ref())?, dir)));
+        let Some((name, dir)) = name.filter(|(name, _)| object.filename() == Some(&name.data()))
+        else {
+            let why = format!(
+                "{field}.path: {:?} is not a backup; use <bucket>/<prefix>/<time>-<id>.db.zst, as \
+                 in status.newest of an EtcdBackup",
+                self.path
+            );
+            return Err(Error::Config(why));
+        };
+        let manifest =
+            Store::objects(objects, dir.iter().cloned().collect()).manifest(&name).await?;
+        Ok((manifest, url))
+    }
+
+    /// A URL from which anyone can download the object at this path for the duration `valid`.
+    ///
+    /// # Errors
+    /// When the credentials cannot sign it.
+    pub async fn signed_url(&self, valid: Duration) -> Result<String, Error> {
         if matches!(self.provider, Provider::Google(Some(GoogleKey::Token(_)))) {
             let why = "gcs.gcpSecret: nodes download a backup from a signed URL, which an access \
                        token cannot sign; use credentials.json";
@@ -90,24 +114,9 @@ impl Bucket {
             );
             return Err(Error::Config(why));
         }
-        let ((objects, signer), object) = self.objects()?;
-        let parts: Vec<_> = object.parts().collect();
-        let name =
-            parts.split_last().and_then(|(file, dir)| Some((Name::parse(file.as_ref())?, dir)));
-        let Some((name, dir)) = name.filter(|(name, _)| object.filename() == Some(&name.data()))
-        else {
-            let why = format!(
-                "{field}.path: {:?} is not a backup; use <bucket>/<prefix>/<time>-<id>.db.zst, as \
-                 in status.newest of an EtcdBackup",
-                self.path
-            );
-            return Err(Error::Config(why));
-        };
+        let ((_, signer), object) = self.objects()?;
         let url = signer.signed_url(reqwest::Method::GET, &object, valid).await;
-        let url = url.map_err(store(format!("{field}: signing a URL")))?;
-        let manifest =
-            Store::objects(objects, dir.iter().cloned().collect()).manifest(&name).await?;
-        Ok((manifest, url.into()))
+        Ok(url.map_err(store(format!("{}: signing a URL", self.provider.field())))?.into())
     }
 
     /// The location as one URL: `<endpoint>/<path>`, or at a provider's own endpoint `s3://<path>`,

@@ -27,7 +27,9 @@ pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, 
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
 pub use manifest::{ClusterLineage, DATA, FORMAT, Manifest, Name};
-pub use plain::{Expected, UnpackError, make_plain, manifest_beside, unpack, write_plain};
+pub use plain::{
+    Expected, UnpackError, make_plain, manifest_beside, remove_partial, unpack, write_plain,
+};
 pub use progress::{Progress, Stage, Transfer, counted};
 pub use prune::{Owner, prune};
 pub use report::report;

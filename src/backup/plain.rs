@@ -144,6 +144,12 @@ pub async fn unpack(
     Ok(verified)
 }
 
+/// Removes what an interrupted process has left of its work on the snapshot `out`, as far as possible.
+pub fn remove_partial(out: &Path) {
+    let partial = out.with_extension("part");
+    let _ = std::fs::remove_file(&partial).or_else(|_| std::fs::remove_dir_all(&partial));
+}
+
 /// Writes to a file with the extension `part`, which only its owner can read, and renames that to
 /// `out` once it is durable.
 pub(crate) async fn write_atomically<T>(

@@ -148,7 +148,8 @@ impl BackupSpace {
 
 impl SpaceCheck for BackupSpace {
     fn check(&self, bytes: u64) -> Result<(), SpaceError> {
-        let files = std::fs::read_dir(&self.0.dir).into_iter().flatten().flatten();
+        let dirs = [self.0.dir.clone(), self.0.dir.join(crate::history::DIRECTORY)];
+        let files = dirs.into_iter().flat_map(std::fs::read_dir).flatten().flatten();
         let stored = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
         self.check_on(Disk::of(&self.0.dir)?, stored, bytes)
     }

@@ -83,6 +83,10 @@ impl Store {
         Self { objects, prefix, dir: None }
     }
 
+    pub(crate) fn is_local(&self) -> bool {
+        self.dir.is_some()
+    }
+
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), Path::join)
     }
@@ -202,7 +206,11 @@ impl Store {
 
     /// A writer for a backup's data. The object appears only when the writer is shut down.
     pub(crate) fn writer(&self, name: &Name) -> BufWriter {
-        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(&name.data()), PART_BYTES)
+        self.object_writer(&name.data())
+    }
+
+    pub(crate) fn object_writer(&self, file: &str) -> BufWriter {
+        BufWriter::with_capacity(Arc::clone(&self.objects), self.path(file), PART_BYTES)
             .with_max_concurrency(CONCURRENT_PARTS)
     }
 
@@ -250,6 +258,19 @@ impl Store {
     pub async fn remove(&self, name: &Name) -> Result<(), Error> {
         self.delete(&name.manifest()).await?;
         self.delete(&name.data()).await
+    }
+
+    /// Removes the files that a process was writing in a subdirectory when it died, as far as
+    /// possible.
+    pub(crate) fn remove_staged(&self, subdirectory: &str, age: std::time::Duration) {
+        let entries = self.dir.iter().flat_map(|dir| std::fs::read_dir(dir.join(subdirectory)));
+        for entry in entries.flatten().flatten() {
+            let is_old =
+                || entry.metadata().ok()?.modified().ok()?.elapsed().ok().filter(|it| *it > age);
+            if entry.file_name().as_encoded_bytes().contains(&b'#') && is_old().is_some() {
+                let _ = std::fs::remove_file(entry.path());
+            }
+        }
     }
 
     /// The files `<name>.db.zst#<n>` that a process was writing when it died. They exist only in a

@@ -29,7 +29,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request for one backup.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
     /// The name of the EtcdBackup.
     pub backup: String,

@@ -15,6 +15,7 @@ use crate::args::ControllerArgs;
 use crate::instrumented::Instrumented;
 use crate::lease::Claim;
 use crate::nodes::Nodes;
+use crate::recorders::Recorders;
 use crate::state::ClusterState;
 use crate::uploads::Uploads;
 
@@ -30,6 +31,7 @@ pub(crate) struct Context {
     pub(crate) lease: Claim,
     pub(crate) nodes: Nodes,
     pub(crate) uploads: Uploads,
+    pub(crate) recorders: Recorders,
     /// Held while a new cluster's ports are chosen, so that the next one sees them.
     pub(crate) ports: tokio::sync::Mutex<()>,
     /// A fair queue. Under kube-runtime's own limit, some clusters would never be reconciled.
@@ -57,6 +59,7 @@ impl Context {
             recorder: Recorder::new(client.clone(), reporter),
             nodes: Nodes::new(client.clone()),
             uploads: Uploads::default(),
+            recorders: Recorders::default(),
             ports: tokio::sync::Mutex::default(),
             permits: Semaphore::new(CONCURRENCY),
             yields: AtomicU32::new(0),

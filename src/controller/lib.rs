@@ -15,6 +15,7 @@ pub mod metrics;
 mod mode;
 mod nodes;
 mod objects;
+mod recorders;
 mod restore;
 mod schedule;
 mod state;

@@ -1,6 +1,7 @@
 //! Opens the object store that an EtcdBackup or an EtcdRestore describes. This reads its Secrets,
 //! resolves its Service, and checks that its location is allowed.
 
+mod chains;
 #[cfg(test)]
 mod tests;
 
@@ -10,6 +11,8 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::backup::{Bucket, S3Store};
 use etcd_operator_api::member::RemoteBackup;
+use etcd_operator_api::restore::EtcdRestoreSpec;
+use etcd_operator_backup::history::{Moment, TimeZone};
 use etcd_operator_backup::{
     self as backup, AwsProfile, AwsProfileError, Backup, Encryption, FailureReason, GoogleKey,
     Provider, Redacted, Store,
@@ -17,6 +20,7 @@ use etcd_operator_backup::{
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::{Api, ResourceExt as _};
 
+pub(crate) use self::chains::sign_chain_to;
 use crate::context::Context;
 
 /// How long a signed URL is valid: until a node has started to read, and for one retry.
@@ -111,37 +115,50 @@ pub(crate) async fn sign(context: &Context, backup: &Bucket) -> Result<RemoteBac
         address: bucket.address.map(|address| address.to_string()).unwrap_or_default(),
         db_bytes: i64::try_from(manifest.db_bytes).unwrap_or(i64::MAX),
         db_sha256: manifest.db_sha256,
+        chain: None,
     })
 }
 
-/// Like [`sign`], for the backup at `path`. Without a bucket the backup is on the node itself.
-pub(crate) async fn sign_if_remote(
+/// Signs what [`find_backup`] has found at `url`. Without a bucket the backup is on the node itself.
+pub(crate) async fn sign_restore(
     context: &Context,
-    bucket: Option<Bucket>,
-    path: &str,
+    spec: &EtcdRestoreSpec,
+    cluster: &EtcdCluster,
+    url: &str,
 ) -> Result<Option<RemoteBackup>, StoreError> {
-    let Some(bucket) = bucket else { return Ok(None) };
-    sign(context, &bucket.at(path)).await.map(Some)
+    let Some(bucket) = spec.bucket().map(|bucket| bucket.at(url)) else { return Ok(None) };
+    if url.ends_with(backup::DATA) {
+        return sign(context, &bucket).await.map(Some);
+    }
+    let (uid, to) = (cluster.uid().unwrap_or_default(), spec.to.as_deref().unwrap_or_default());
+    chains::sign_moment(context, &bucket, &uid, to).await.map(Some)
 }
 
-/// The backup that a path names. A prefix stands for the cluster's newest backup under it, because
-/// clients of v1beta2 use the same path in an EtcdBackup and an EtcdRestore.
+/// The URL of the backup that a path names, if it exists. A prefix stands for the cluster's
+/// continuous backup under it, or else for its newest backup, because clients of v1beta2 use the same
+/// path in an EtcdBackup and an EtcdRestore.
 pub(crate) async fn find_backup(
     context: &Context,
     bucket: Bucket,
+    to: Option<&str>,
     cluster: &EtcdCluster,
-) -> Result<Bucket, StoreError> {
-    let url = bucket.url();
-    if url.ends_with(backup::DATA) {
-        return Ok(bucket);
+) -> Result<String, StoreError> {
+    let (mut url, uid) = (bucket.url(), cluster.uid().unwrap_or_default());
+    if !url.ends_with(backup::DATA) {
+        let catalog = chains::catalog(&open(context, &bucket).await?, &uid).await?;
+        if to.is_some() || !catalog.segments.is_empty() {
+            catalog.window_of(Moment::from_api(to.unwrap_or_default())?, &TimeZone::UTC)?;
+            return Ok(url);
+        }
+        let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.clone());
+        let cluster_id = cluster_id.unwrap_or_default();
+        let Some(newest) = newest_of(catalog.backups, &uid, &cluster_id) else {
+            return Err(StoreError::NoBackup { cluster_id, url });
+        };
+        url = format!("{url}/{}", newest.name.data());
     }
-    let backups = open(context, &bucket).await?.list().await?.backups;
-    let cluster_id =
-        cluster.status.as_ref().and_then(|status| status.cluster_id.clone()).unwrap_or_default();
-    let Some(newest) = newest_of(backups, &cluster.uid().unwrap_or_default(), &cluster_id) else {
-        return Err(StoreError::NoBackup { cluster_id, url });
-    };
-    Ok(bucket.at(&format!("{}/{}", url.trim_end_matches('/'), newest.name.data())))
+    // Signing reads the manifest, and so shows that the backup exists.
+    sign(context, &bucket.at(&url)).await.map(|_| url)
 }
 
 /// Clusters of the same name may share a bucket. So a backup must match both the EtcdCluster's UID,
@@ -153,7 +170,10 @@ fn newest_of(backups: Vec<Backup>, uid: &str, cluster_id: &str) -> Option<Backup
 }
 
 /// The bucket with its credentials, address and CA, if its location is allowed.
-async fn configure(context: &Context, spec: &Bucket) -> Result<backup::Bucket, StoreError> {
+pub(crate) async fn configure(
+    context: &Context,
+    spec: &Bucket,
+) -> Result<backup::Bucket, StoreError> {
     let (field, ca_secret) = match spec {
         Bucket::S3(s3) => ("spec.s3", &s3.ca_secret),
         Bucket::Abs(abs) => ("spec.abs", &abs.ca_secret),

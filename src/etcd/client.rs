@@ -32,7 +32,7 @@ pub use status::MemberStatus;
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A client's certificate, key and trusted CA, in PEM format.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Tls {
     /// The CA that signed etcd's server certificates.
     pub ca: Vec<u8>,

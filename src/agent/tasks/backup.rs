@@ -79,14 +79,9 @@ async fn take(
     let owner = Owner { backup: &request.name, lineage: None };
     backup::prune(&store, owner, Retention::default(), None, clock::now()).await?;
     let run = backup::Request {
-        backup: request.name.clone(),
         id: request.id.clone(),
-        cluster: context.cluster().to_owned(),
-        cluster_uid: request.cluster_uid.clone(),
-        cluster_id: order.cluster_id.as_deref().and_then(|id| id.parse().ok()),
-        lineage: context.member.spec.lineage,
         timeout: Duration::from_secs(u64::try_from(request.timeout_seconds).unwrap_or(0)),
-        operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+        ..describe(context, order, &request.name, &request.cluster_uid)
     };
     let reserve = BackupSpace(DiskReserve::new(dir, context.args().backup_reserve));
     let progress = backup::Progress::default();
@@ -101,6 +96,25 @@ async fn take(
     let pruned = backup::prune(&store, owner, retention, Some(&taken.name), clock::now()).await;
     let path = context.node_paths().backups().join(&request.name).join(taken.name.data());
     Ok(backup::report(path.to_string_lossy().into_owned(), &taken, pruned))
+}
+
+/// What the backups of an EtcdBackup have in common. A recorder finds its snapshots by it.
+pub(super) fn describe(
+    context: &MemberContext,
+    order: &OrderSpec,
+    name: &str,
+    cluster_uid: &str,
+) -> backup::Request {
+    backup::Request {
+        backup: name.to_owned(),
+        id: String::new(),
+        cluster: context.cluster().to_owned(),
+        cluster_uid: cluster_uid.to_owned(),
+        cluster_id: order.cluster_id.as_deref().and_then(|id| id.parse().ok()),
+        lineage: context.member.spec.lineage,
+        timeout: Duration::ZERO,
+        operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
 }
 
 /// A client of the etcd at `url`, with the client certificate in `pki`.

@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(3600);
 pub(crate) fn reconcile(
     context: &MemberContext,
     mode: Mode,
-    task: &Task<()>,
+    task: &Task<Option<i64>>,
 ) -> Result<Option<DrillReport>, Problem> {
     let paths = context.paths();
     let Some((request, seat)) = context.member.spec.drill.as_ref().zip(context.active_seat())
@@ -36,6 +36,7 @@ pub(crate) fn reconcile(
         return files::remove_dir(&paths.drill()).map(|()| None);
     };
     let failure = |message| DrillResult { id: request.id.clone(), outcome: Err(message) };
+    let report = |result| report(result, task.outcome(&request.id).and_then(Result::ok).flatten());
     let snapshot = paths.drill_snapshot(&request.id);
     let result = files::read_json::<DrillResult>(&paths.drill_report())?;
     if let Some(result) = result.filter(|result| result.id == request.id) {
@@ -59,11 +60,19 @@ pub(crate) fn reconcile(
     Ok(None)
 }
 
-async fn unpack(context: MemberContext, request: DrillRequest) -> Result<(), TaskError> {
+/// Returns the revision at which the chain of a continuous backup was compared with the snapshot.
+async fn unpack(context: MemberContext, request: DrillRequest) -> Result<Option<i64>, TaskError> {
     let _lock = context.agent.backup_lock.lock().await;
     let (args, cluster) = (context.args(), context.cluster());
     let backup = PackedBackup::locate(args, cluster, &request.path, request.remote.as_ref())?;
-    backup.unpack(&context.paths().drill_snapshot(&request.id), args.backup_reserve).await
+    let snapshot = context.paths().drill_snapshot(&request.id);
+    // The pod starts once the snapshot has its name.
+    let unpacked = snapshot.with_extension("unpacked");
+    files::remove(&unpacked)?;
+    backup.unpack(&unpacked, args.backup_reserve).await?;
+    let compared = backup.compare_chain(&unpacked, args.backup_reserve).await?;
+    files::move_file(&unpacked, &snapshot)?;
+    Ok(compared)
 }
 
 fn pod_name(cluster: &str) -> String {
@@ -115,10 +124,19 @@ fn start_pod(context: &MemberContext, id: &str, image: &str) -> Result<(), Probl
     Ok(())
 }
 
-fn report(result: DrillResult) -> DrillReport {
+fn report(result: DrillResult, compared: Option<i64>) -> DrillReport {
     let succeeded = result.outcome.is_ok();
     let message = match result.outcome {
-        Ok(restored) => format!("{} keys at revision {}", restored.keys, restored.revision),
+        Ok(restored) => {
+            let chain =
+                compared.map(|_| "; the previous snapshot and the changes lead to the same keys");
+            format!(
+                "{} keys at revision {}{}",
+                restored.keys,
+                restored.revision,
+                chain.unwrap_or_default()
+            )
+        }
         Err(message) => message,
     };
     DrillReport { id: result.id, succeeded, message }

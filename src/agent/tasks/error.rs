@@ -37,6 +37,8 @@ pub(super) enum TaskError {
     #[error(transparent)]
     Backup(#[from] backup::Error),
     #[error(transparent)]
+    Fold(#[from] backup::history::FoldError),
+    #[error(transparent)]
     NoSpace(#[from] SpaceError),
     #[error(transparent)]
     Unpack(#[from] UnpackError),

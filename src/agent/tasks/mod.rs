@@ -7,6 +7,7 @@ pub(crate) mod backup_owner;
 pub(crate) mod drill;
 mod error;
 pub(crate) mod preflight;
+pub(crate) mod recording;
 pub(crate) mod restore;
 pub(crate) mod snapshot;
 mod unpack;
@@ -23,6 +24,6 @@ pub(crate) struct Tasks {
     pub(crate) snapshot: Task<SnapshotStatus>,
     pub(crate) backup: Task<BackupReport>,
     pub(crate) restore: Task<()>,
-    pub(crate) drill: Task<()>,
+    pub(crate) drill: Task<Option<i64>>,
     pub(crate) wal_check: Task<wal_check::Verdict>,
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use etcd_operator_api::member::{EtcdMember, RestoreReport, RestoreRequest, RestoreStep, Role};
 use etcd_operator_api::restore::PREFIX;
-use etcd_operator_backup::DiskReserve;
+use etcd_operator_backup::{DiskReserve, remove_partial};
 use etcd_operator_client::clock;
 use etcd_operator_node::ARCHIVE_LIMIT;
 use etcd_operator_node::binary::boot_id;
@@ -102,6 +102,7 @@ fn clean_up(paths: &Paths) -> Result<(), Problem> {
     for path in entries.flatten().map(|entry| entry.path()) {
         let name = path.file_stem().and_then(|name| name.to_str()).unwrap_or_default();
         if name.starts_with(PREFIX) && pending.as_ref().is_none_or(|pending| pending.id != name) {
+            remove_partial(&path);
             files::remove(&path)?;
         }
     }
@@ -147,7 +148,7 @@ async fn prepare(
     request: RestoreRequest,
 ) -> Result<(), TaskError> {
     let (args, cluster, paths) = (context.args(), context.cluster(), context.paths());
-    let backup = PackedBackup::locate(args, cluster, &request.path, request.remote.as_ref())?;
+    let backup = PackedBackup::to_restore(args, cluster, &request)?;
     check_fits(backup.db_bytes, &context.member, &paths)?;
     let verified = paths.snapshot_to_recover(&request.id);
     let unpacked = verified.with_extension("unpacked");
@@ -172,6 +173,9 @@ fn verify(
     request: &RestoreRequest,
     db: &Path,
 ) -> Result<(), TaskError> {
+    // The size of a moment is known only now.
+    let bytes = std::fs::metadata(db).map_err(|error| Problem::file("read", db, &error))?.len();
+    check_fits(bytes, &context.member, &context.paths())?;
     let state = files::read_state(&context.paths())?;
     check_backup_version(state.etcd_version.as_deref().unwrap_or_default(), db)?;
     if mode.is_datastore {
@@ -209,6 +213,7 @@ mod tests {
         let request = RestoreRequest {
             id: "restore-r-1".into(),
             path: "/b".into(),
+            to: String::new(),
             commit: true,
             before: Vec::new(),
             remote: None,

@@ -3,9 +3,11 @@
 use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
-use etcd_operator_api::member::RemoteBackup;
-use etcd_operator_backup::{self as backup, DiskReserve, Expected, SpaceCheck as _};
+use etcd_operator_api::member::{RemoteBackup, RemoteChain, RestoreRequest};
+use etcd_operator_backup::history::{self, Catalog, Moment, Staged, TimeZone};
+use etcd_operator_backup::{self as backup, DiskReserve, Expected, SpaceCheck as _, Store};
 use etcd_operator_client::clock;
+use tokio::io::AsyncRead;
 
 use super::error::TaskError;
 use crate::args::AgentArgs;
@@ -15,10 +17,12 @@ const DOWNLOAD_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Space is needed for the unpacked snapshot, and for the data directory that is built from it.
 const COPIES: u64 = 2;
+/// A change is stored within this time.
+const RECORDING_DELAY: Duration = Duration::from_secs(10);
 
 /// A backup that has not been unpacked yet.
 pub(super) struct PackedBackup {
-    /// The size of the snapshot in it.
+    /// The size of the snapshot in it, or 0 if that is not known.
     pub(super) db_bytes: u64,
     location: Location,
 }
@@ -27,9 +31,34 @@ enum Location {
     /// A path in the agent's container.
     Disk(PathBuf),
     Bucket(RemoteBackup),
+    /// A moment of a continuous backup in this directory.
+    Moment(PathBuf, Moment),
+    /// The end of a chain in a bucket.
+    Chain(RemoteBackup, RemoteChain),
 }
 
 impl PackedBackup {
+    /// Like [`Self::locate`], but it may also be a moment of a continuous backup.
+    pub(super) fn to_restore(
+        args: &AgentArgs,
+        cluster: &str,
+        request: &RestoreRequest,
+    ) -> Result<Self, TaskError> {
+        let location = match &request.remote {
+            Some(remote) => remote.chain.clone().map(|it| Location::Chain(remote.clone(), it)),
+            None => match local_backup_path(args, cluster, &request.path)? {
+                dir if dir.is_dir() || !request.to.is_empty() => {
+                    Some(Location::Moment(dir, Moment::from_api(&request.to)?))
+                }
+                _ => None,
+            },
+        };
+        match location {
+            Some(location) => Ok(Self { db_bytes: 0, location }),
+            None => Self::locate(args, cluster, &request.path, request.remote.as_ref()),
+        }
+    }
+
     /// The backup at `remote` if that is given, and otherwise the one at `path` on the node.
     pub(super) fn locate(
         args: &AgentArgs,
@@ -53,19 +82,74 @@ impl PackedBackup {
     }
 
     /// Writes the plain snapshot to `to`, and leaves `reserve_percent` of the file system free.
-    pub(super) async fn unpack(self, to: &Path, reserve_percent: u64) -> Result<(), TaskError> {
-        let dir = to.parent().unwrap_or(to);
-        files::make_dir(dir, 0o700)?;
-        // An agent that was killed may have left this file.
-        files::remove(&to.with_extension("part"))?;
-        // etcd's own data is on this file system.
-        let reserve = DiskReserve::new(dir.to_owned(), reserve_percent);
+    pub(super) async fn unpack(&self, to: &Path, reserve_percent: u64) -> Result<(), TaskError> {
+        let reserve = &prepare(to, reserve_percent)?;
         reserve.check(self.db_bytes.saturating_mul(COPIES))?;
-        match &self.location {
-            Location::Disk(from) => Ok(backup::make_plain(from, to, &reserve).await.map(drop)?),
-            Location::Bucket(remote) => download_with_retries(remote, to, &reserve).await,
-        }
+        let extracted = match &self.location {
+            Location::Disk(from) => {
+                return Ok(backup::make_plain(from, to, reserve).await.map(drop)?);
+            }
+            Location::Bucket(remote) => {
+                return with_retries(|| download(remote, to, reserve)).await;
+            }
+            Location::Moment(dir, moment) => {
+                if let Moment::Time(time) = *moment {
+                    let missing = (time + RECORDING_DELAY).since(clock::now());
+                    clock::sleep(missing.min(RECORDING_DELAY)).await;
+                }
+                history::extract(&Store::directory(dir)?, *moment, &TimeZone::UTC, to, reserve)
+                    .await?
+            }
+            Location::Chain(remote, chain) => {
+                with_retries(|| stage(remote, chain, to, reserve)).await?.write(to).await?
+            }
+        };
+        tracing::info!(extracted.revision, skipped = ?extracted.skipped, "extracted a moment");
+        // The data directory is built from it.
+        reserve.check(extracted.db_bytes).map_err(|error| {
+            let _ = std::fs::remove_file(to);
+            error.into()
+        })
     }
+
+    /// Checks that the previous snapshot of a continuous backup, and the changes since, lead to this
+    /// one, which is `unpacked`. Returns the revision at which they were compared, if they were.
+    pub(super) async fn compare_chain(
+        &self,
+        unpacked: &Path,
+        reserve_percent: u64,
+    ) -> Result<Option<i64>, TaskError> {
+        let reserve = &prepare(unpacked, reserve_percent)?;
+        let staged = match &self.location {
+            Location::Bucket(remote @ RemoteBackup { chain: Some(chain), .. }) => {
+                Some(with_retries(|| stage(remote, chain, unpacked, reserve)).await?)
+            }
+            Location::Disk(file) => {
+                let store = &Store::directory(file.parent().unwrap_or(file))?;
+                let manifest = &backup::manifest_beside(file)?;
+                let staged = history::despite_merges(|| async move {
+                    let catalog = Catalog::of(store).await?;
+                    let Some(chain) = manifest.as_ref().and_then(|it| catalog.chain_to(it)) else {
+                        return Ok(None);
+                    };
+                    Ok(Some(chain.stage(store, unpacked, reserve).await?))
+                });
+                staged.await?
+            }
+            _ => None,
+        };
+        let Some(staged) = staged else { return Ok(None) };
+        Ok(staged.compare(unpacked).await?)
+    }
+}
+
+/// Prepares the directory of the snapshot `to`. etcd's own data is on that file system.
+fn prepare(to: &Path, reserve_percent: u64) -> Result<DiskReserve, TaskError> {
+    let dir = to.parent().unwrap_or(to);
+    files::make_dir(dir, 0o700)?;
+    // An agent may have been killed.
+    backup::remove_partial(to);
+    Ok(DiskReserve::new(dir.to_owned(), reserve_percent))
 }
 
 /// Translates a backup's path on the node to the path in the agent's container. Only the backup
@@ -83,19 +167,35 @@ fn local_backup_path(args: &AgentArgs, cluster: &str, path: &str) -> Result<Path
     local.ok_or_else(|| TaskError::OutsideBackups { path: path.to_owned(), backups: own.backups() })
 }
 
-async fn download_with_retries(
-    remote: &RemoteBackup,
-    to: &Path,
-    reserve: &DiskReserve,
-) -> Result<(), TaskError> {
+async fn with_retries<T, F: Future<Output = Result<T, TaskError>>>(
+    download: impl Fn() -> F,
+) -> Result<T, TaskError> {
     for _ in 1..DOWNLOAD_ATTEMPTS {
-        match download(remote, to, reserve).await {
-            Ok(()) => return Ok(()),
+        match download().await {
+            Ok(result) => return Ok(result),
             Err(why) => tracing::warn!(%why, "failed to download the backup; retrying"),
         }
         clock::sleep(RETRY_DELAY).await;
     }
-    download(remote, to, reserve).await
+    download().await
+}
+
+async fn fetch(
+    remote: &RemoteBackup,
+    url: &str,
+) -> Result<impl AsyncRead + Send + Unpin + use<>, backup::Error> {
+    let ca = Some(remote.ca.as_bytes()).filter(|ca| !ca.is_empty());
+    backup::fetch(url, ca, remote.address.parse().ok()).await
+}
+
+async fn stage(
+    remote: &RemoteBackup,
+    chain: &RemoteChain,
+    to: &Path,
+    reserve: &DiskReserve,
+) -> Result<Staged, TaskError> {
+    let changes = fetch(remote, &chain.changes).await?;
+    Ok(Staged::download(changes, fetch(remote, &chain.snapshot), to, reserve).await?)
 }
 
 async fn download(
@@ -103,8 +203,7 @@ async fn download(
     to: &Path,
     reserve: &DiskReserve,
 ) -> Result<(), TaskError> {
-    let ca = Some(remote.ca.as_bytes()).filter(|ca| !ca.is_empty());
-    let stored = backup::fetch(&remote.url, ca, remote.address.parse().ok()).await?;
+    let stored = fetch(remote, &remote.url).await?;
     let expected = Expected {
         db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0),
         db_sha256: remote.db_sha256.clone(),

@@ -110,6 +110,7 @@ fn invalid_drills_and_restores_are_rejected() {
             address: String::new(),
             db_bytes,
             db_sha256: String::new(),
+            chain: None,
         })
     };
     let drill =
@@ -118,6 +119,7 @@ fn invalid_drills_and_restores_are_rejected() {
         Some(RestoreRequest {
             id: "restore-a".into(),
             path: String::new(),
+            to: String::new(),
             commit: false,
             before: Vec::new(),
             remote,

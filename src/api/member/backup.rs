@@ -88,6 +88,10 @@ pub struct RestoreRequest {
     pub id: String,
     /// Path of the backup, within this cluster's backup directory on the node.
     pub path: String,
+    /// The moment to restore if `path` is the directory of a continuous backup: a revision or a time
+    /// in RFC 3339 format. Defaults to the last one.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub to: String,
     /// Replaces the data if true. Otherwise the backup is only verified and unpacked next to the
     /// data.
     #[serde(default, rename = "go")]
@@ -122,6 +126,19 @@ pub struct RemoteBackup {
     pub db_bytes: i64,
     /// SHA-256 (hexadecimal) of the database.
     pub db_sha256: String,
+    /// For a continuous backup: the snapshot and the changes that lead to the moment of a restore, or
+    /// to the backup of a restore test.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain: Option<RemoteChain>,
+}
+
+/// A snapshot in an object store, and changes after it.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct RemoteChain {
+    /// Signed URL of the snapshot.
+    pub snapshot: String,
+    /// Signed URL of the changes.
+    pub changes: String,
 }
 
 /// Progress of a restore on its node.

@@ -10,6 +10,7 @@ use super::kubeadm::KubeadmSpec;
 use super::preflight::PreflightSpec;
 use super::seat::Seat;
 use super::status::EtcdMemberStatus;
+use crate::backup::RecordingRequest;
 use crate::relay::RelaySpec;
 use crate::serde_helpers::is_zero;
 
@@ -86,6 +87,9 @@ pub struct EtcdMemberSpec {
     /// Requests to back up this node's member and store the backup on the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupRequest>,
+    /// Requests to record every change of the cluster on this node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recordings: Vec<RecordingRequest>,
     /// Request to replace the cluster's data with a backup on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRequest>,

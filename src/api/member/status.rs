@@ -80,6 +80,9 @@ pub struct EtcdMemberStatus {
     /// Results of the backups requested in `spec.backups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupReport>,
+    /// State of the continuous backups requested in `spec.recordings`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recordings: Vec<crate::backup::Recording>,
     /// Progress of the restore requested in `spec.restore`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreReport>,

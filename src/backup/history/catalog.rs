@@ -1,18 +1,20 @@
 //! What a store can restore, according to its manifests and the names of its segments.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use etcd_operator_api::backup::Recording;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::moment::Moment;
-use super::segment::{DIRECTORY, Segment, tag};
+use super::segment::{DIRECTORY, Segment, tag_of};
 use crate::error::Error;
+use crate::manifest::Manifest;
 use crate::store::{Backup, Store};
 
 /// After a longer interruption, the times of the revisions that were caught up with are unknown.
-const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(15);
 
 /// The backups and the segments of a store.
 #[derive(Debug, Default)]
@@ -119,9 +121,24 @@ impl Catalog {
         Ok(Self { backups: store.list().await?.backups, segments })
     }
 
+    /// Keeps the backups that are wanted, and the segments that may continue them.
+    #[must_use]
+    pub fn only(self, is_wanted: impl Fn(&Manifest) -> bool) -> Self {
+        let tags =
+            self.backups.iter().map(|it| &it.manifest).filter(|it| is_wanted(it)).map(tag_of);
+        let tags = BTreeSet::from_iter(tags);
+        self.with_tags(&tags)
+    }
+
+    pub(super) fn with_tags(mut self, tags: &BTreeSet<String>) -> Self {
+        self.backups.retain(|it| tags.contains(&tag_of(&it.manifest)));
+        self.segments.retain(|it, _| tags.contains(&it.tag));
+        self
+    }
+
     /// The backups of one lineage, oldest first.
     pub(super) fn backups_of(&self, wanted: &str) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.backups.iter().filter(move |it| tag(&it.manifest.cluster_lineage()) == wanted)
+        self.backups.iter().filter(move |it| tag_of(&it.manifest) == wanted)
     }
 
     /// The segments of one lineage, in order.
@@ -148,7 +165,7 @@ impl Catalog {
             }
         }
         for backup in &self.backups {
-            let (tag, first) = (tag(&backup.manifest.cluster_lineage()), backup.manifest.revision);
+            let (tag, first) = (tag_of(&backup.manifest), backup.manifest.revision);
             if !all.iter().any(|it| it.tag == tag && (it.first..=it.last).contains(&first)) {
                 all.push(Window {
                     tag,
@@ -163,26 +180,12 @@ impl Catalog {
         all
     }
 
-    /// The newest window with this moment. The error names the nearest ones.
-    pub(super) fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
-        let all = self.windows();
-        if let Some(window) = all.iter().rfind(|it| it.distance(moment) == 0) {
-            return Ok(window.clone());
-        }
-        let nearest = |sign: i128| {
-            let side = all.iter().filter(|it| it.distance(moment).signum() == sign);
-            side.min_by_key(|it| it.distance(moment).abs()).map(|it| it.describe(zone))
-        };
-        Err(Error::Config(match (nearest(1), nearest(-1)) {
-            (Some(before), Some(after)) => {
-                format!("that moment is in a gap; the nearest windows are {before}, and {after}")
-            }
-            (Some(last), None) => format!("that moment is after the last window, which is {last}"),
-            (None, Some(first)) => {
-                format!("that moment is before the first window, which is {first}")
-            }
-            (None, None) => "there is no backup".into(),
-        }))
+    /// The newest window with this moment.
+    ///
+    /// # Errors
+    /// When there is none. The text names the nearest ones.
+    pub fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
+        find(&self.windows(), moment, zone)
     }
 
     /// The fewest segments with all revisions after one and up to another, if none is missing.
@@ -196,4 +199,48 @@ impl Catalog {
         }
         Some(chosen)
     }
+}
+
+/// Checks that one of the copies has a moment, according to their reports.
+///
+/// # Errors
+/// As for [`Catalog::window_of`].
+pub fn check_reported(
+    copies: &[Recording],
+    moment: Moment,
+    now: Timestamp,
+    zone: &TimeZone,
+) -> Result<(), Error> {
+    let mut all = Vec::new();
+    for copy in copies {
+        all.extend(copy.windows.iter().zip(copy.times(now)).map(|(it, (from, until))| {
+            let last = match moment {
+                // The report is some minutes old.
+                Moment::Revision(revision) if until >= now => revision.max(it.last_revision),
+                _ => it.last_revision,
+            };
+            Window { tag: String::new(), first: it.first_revision, last, from, until }
+        }));
+    }
+    find(&all, moment, zone).map(drop)
+}
+
+fn find(all: &[Window], moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
+    if let Some(window) = all.iter().rfind(|it| it.distance(moment) == 0) {
+        return Ok(window.clone());
+    }
+    let nearest = |sign: i128| {
+        let side = all.iter().filter(|it| it.distance(moment).signum() == sign);
+        side.min_by_key(|it| it.distance(moment).abs()).map(|it| it.describe(zone))
+    };
+    Err(Error::Config(match (nearest(1), nearest(-1)) {
+        (Some(before), Some(after)) => {
+            format!("that moment is in a gap; the nearest windows are {before}, and {after}")
+        }
+        (Some(last), None) => format!("that moment is after the last window, which is {last}"),
+        (None, Some(first)) => {
+            format!("that moment is before the first window, which is {first}")
+        }
+        (None, None) => "there is no backup".into(),
+    }))
 }

@@ -1,159 +1,127 @@
-//! Writes a plain snapshot of one moment of a store's history.
+//! Finds the chain of a moment, and writes its plain snapshot.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::catalog::{Catalog, Window};
-use super::fold::{Fold, FoldError};
+use super::chain::{Chain, Extracted};
+use super::fold::FoldError;
 use super::moment::Moment;
-use super::segment::{self, Segment};
+use super::segment::{self, Segment, tag_of};
 use crate::error::{Error, FailureReason};
-use crate::plain::{UnpackError, unpack};
-use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
+use crate::manifest::Manifest;
+use crate::plain::UnpackError;
+use crate::space::DiskReserve;
 use crate::store::{Backup, Store};
 
 /// How often the store is listed, if a recorder merges the segments that are being read.
 const ATTEMPTS: u32 = 3;
 
-/// A snapshot of one moment.
-#[derive(Clone, Debug)]
-pub struct Extracted {
-    /// Its file. It has not been synced.
-    pub file: PathBuf,
-    /// Its revision.
-    pub revision: i64,
-    /// Its size in bytes.
-    pub db_bytes: u64,
-    /// The SHA-256 of the database, in hex.
-    pub db_sha256: String,
-    /// Why newer backups could not be used.
-    pub skipped: Vec<String>,
-}
-
-/// Creates the snapshot in `space.dir`, which must be an empty directory that the caller removes.
-/// `zone` is for the times in errors.
+/// Writes the snapshot of a moment to the new file `out`. `zone` is for the times in errors.
 ///
 /// # Errors
-/// When the moment is in no window, a segment is damaged, no backup is usable, or space runs out.
+/// When the moment is in no window, a segment is damaged, no snapshot is usable, or space runs out.
 pub async fn extract(
     store: &Store,
     moment: Moment,
     zone: &TimeZone,
+    out: &Path,
     space: &DiskReserve,
 ) -> Result<Extracted, Error> {
-    let mut attempt = 1;
-    loop {
-        match extract_once(store, moment, zone, space).await {
-            Err(Error::Store { reason: FailureReason::StoreMissing, .. }) if attempt < ATTEMPTS => {
-                attempt += 1
+    if out.exists() {
+        return Err(Error::Config(UnpackError::OutputExists(out.to_owned()).to_string()));
+    }
+    despite_merges(|| async move {
+        let mut skipped = Vec::new();
+        for chain in Catalog::of(store).await?.chains(store, moment, zone).await? {
+            match async { chain.stage(store, out, space).await?.write(out).await }.await {
+                Ok(extracted) => return Ok(Extracted { skipped, ..extracted }),
+                Err(FoldError::Base(why)) => {
+                    skipped.push(format!("{} {why}", chain.snapshot.name.data()))
+                }
+                Err(FoldError::Other(error)) => return Err(error),
             }
+        }
+        Err(Error::Damaged(format!("no snapshot leads to that moment: {}", skipped.join("; "))))
+    })
+    .await
+}
+
+/// Repeats work that starts with a listing, if an object has disappeared since.
+///
+/// # Errors
+/// Those of the last attempt.
+pub async fn despite_merges<T, F: Future<Output = Result<T, Error>>>(
+    work: impl Fn() -> F,
+) -> Result<T, Error> {
+    for _ in 1..ATTEMPTS {
+        match work().await {
+            Err(Error::Store { reason: FailureReason::StoreMissing, .. }) => {}
             result => return result,
         }
     }
+    work().await
 }
 
-async fn extract_once(
-    store: &Store,
-    moment: Moment,
-    zone: &TimeZone,
-    space: &DiskReserve,
-) -> Result<Extracted, Error> {
-    let catalog = Catalog::of(store).await?;
-    let window = catalog.window_of(moment, zone)?;
-    let revision = match moment {
-        Moment::Latest => window.last,
-        Moment::Revision(revision) => revision,
-        Moment::Time(time) => revision_at(store, &catalog, &window, time).await?,
-    };
-    let mut skipped = Vec::new();
-    for backup in
-        catalog.backups_of(&window.tag).rev().filter(|it| it.manifest.revision <= revision)
-    {
-        let Some(segments) = catalog.cover(&window.tag, backup.manifest.revision, revision) else {
-            continue;
+impl Catalog {
+    /// The chains that lead to a moment, the shortest first.
+    ///
+    /// # Errors
+    /// When the moment is in no window, or a segment cannot be read.
+    pub async fn chains(
+        &self,
+        store: &Store,
+        moment: Moment,
+        zone: &TimeZone,
+    ) -> Result<Vec<Chain>, Error> {
+        let window = self.window_of(moment, zone)?;
+        let revision = match moment {
+            Moment::Latest => window.last,
+            Moment::Revision(revision) => revision,
+            Moment::Time(time) => self.revision_at(store, &window, time).await?,
         };
-        match fold(store, backup, &segments, revision, space).await {
-            Ok(extracted) => return Ok(Extracted { skipped, ..extracted }),
-            Err(FoldError::Base(why)) => skipped.push(format!("{} {why}", backup.name.data())),
-            Err(FoldError::Other(error)) => return Err(error),
-        }
+        let newest_first = self.backups_of(&window.tag).rev();
+        Ok(newest_first.filter_map(|snapshot| self.chain(snapshot, revision)).collect())
     }
-    Err(Error::Damaged(format!("no backup leads to revision {revision}: {}", skipped.join("; "))))
-}
 
-/// The last revision that had been received by this time.
-async fn revision_at(
-    store: &Store,
-    catalog: &Catalog,
-    window: &Window,
-    time: Timestamp,
-) -> Result<i64, Error> {
-    let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
-    let begun = catalog.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time);
-    let mut revision = window.first;
-    for segment in begun {
-        if segment.until <= time {
-            revision = revision.max(segment.last);
-            continue;
-        }
-        segment::read::<Error>(segment, &*store.get(&segment.name()).await?, |entry| {
-            revision = if entry.time <= time.as_millis() {
-                revision.max(entry.revision)
-            } else {
-                revision
-            };
-            Ok(())
-        })?;
+    /// The chain from the previous snapshot to this one, unless there is a gap.
+    #[must_use]
+    pub fn chain_to(&self, later: &Manifest) -> Option<Chain> {
+        let tag = tag_of(later);
+        let previous = self.backups_of(&tag).rfind(|it| it.manifest.revision < later.revision)?;
+        self.chain(previous, later.revision)
     }
-    Ok(revision.min(window.last))
-}
 
-async fn fold(
-    store: &Store,
-    backup: &Backup,
-    segments: &[&Segment],
-    revision: i64,
-    space: &DiskReserve,
-) -> Result<Extracted, FoldError> {
-    let mut files = Vec::new();
-    for (index, &segment) in segments.iter().enumerate() {
-        let (bytes, file) = (store.get(&segment.name()).await?, space.dir.join(index.to_string()));
-        space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
-        tokio::fs::write(&file, bytes).await?;
-        files.push((segment.clone(), file));
+    fn chain(&self, snapshot: &Backup, revision: i64) -> Option<Chain> {
+        let first = Some(snapshot.manifest.revision).filter(|first| *first <= revision)?;
+        let segments = self.cover(&tag_of(&snapshot.manifest), first, revision)?;
+        let segments = segments.into_iter().cloned().collect();
+        Some(Chain { snapshot: snapshot.clone(), segments, revision })
     }
-    let (base, file) = (space.dir.join("base.db"), space.dir.join("snapshot.db"));
-    unpack_to(store, backup, &base, space).await?;
-    let out =
-        std::fs::File::options().read(true).write(true).create(true).truncate(true).open(&file)?;
-    let space = space.clone();
-    let folded = tokio::task::spawn_blocking(move || {
-        let written = Fold { base: &base, segments: &files, revision }.write(out, &space)?;
-        // The caller may need the room for a data directory.
-        files.iter().map(|(_, file)| file).chain([&base]).try_for_each(std::fs::remove_file)?;
-        Ok::<_, FoldError>(written)
-    });
-    let (db_bytes, db_sha256) = folded.await.map_err(std::io::Error::other)??;
-    Ok(Extracted { file, revision, db_bytes, db_sha256, skipped: Vec::new() })
-}
 
-async fn unpack_to(
-    store: &Store,
-    backup: &Backup,
-    file: &Path,
-    space: &DiskReserve,
-) -> Result<(), FoldError> {
-    let (stored, mut out) = (store.read(&backup.name).await?, tokio::fs::File::create(file).await?);
-    let expected = Some(backup.manifest.clone().into());
-    match unpack(stored, &backup.name.data(), expected, &mut out, space).await {
-        Ok(_) => Ok(()),
-        Err(UnpackError::Snapshot { source: Error::Damaged(why), .. }) => {
-            Err(FoldError::Base(format!("is damaged: {why}")))
+    /// The last revision that had been received by this time.
+    async fn revision_at(
+        &self,
+        store: &Store,
+        window: &Window,
+        time: Timestamp,
+    ) -> Result<i64, Error> {
+        let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
+        let mut revision = window.first;
+        for segment in self.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time) {
+            if segment.until <= time {
+                revision = revision.max(segment.last);
+                continue;
+            }
+            segment::read::<Error>(segment, &*store.get(&segment.name()).await?, |entry| {
+                if entry.time <= time.as_millis() {
+                    revision = revision.max(entry.revision);
+                }
+                Ok(())
+            })?;
         }
-        Err(UnpackError::Mismatch(_)) => Err(FoldError::Base("does not match its manifest".into())),
-        Err(UnpackError::Snapshot { source, .. }) => Err(source.into()),
-        Err(other) => Err(Error::NoSpace(SpaceError::other(other)).into()),
+        Ok(revision.min(window.last))
     }
 }

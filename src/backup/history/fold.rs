@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
-use std::hash::{BuildHasher as _, RandomState};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -21,18 +21,29 @@ use crate::stream::CHECK_EVERY_BYTES;
 const KEYS: &[u8] = b"key";
 const LEASES: &[u8] = b"lease";
 const META: &[u8] = b"meta";
+const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 /// The TTL of a lease that could not be looked up, which is that of Kubernetes's Events. Without a
 /// record its keys would never expire.
 const UNKNOWN_TTL: i64 = 3600;
 
 /// Why a fold has failed.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum FoldError {
+pub enum FoldError {
     /// Another snapshot may do. The text follows this one's name.
-    #[error("{0}")]
+    #[error("the snapshot {0}")]
     Base(String),
+    /// No other snapshot would help.
     #[error(transparent)]
     Other(#[from] Error),
+}
+
+impl From<FoldError> for Error {
+    fn from(error: FoldError) -> Self {
+        match error {
+            FoldError::Base(_) => Self::Damaged(error.to_string()),
+            FoldError::Other(error) => error,
+        }
+    }
 }
 
 impl From<DbError> for FoldError {
@@ -84,22 +95,42 @@ fn revision_of(name: &[u8]) -> i64 {
 }
 
 impl Fold<'_> {
+    /// The revision before which the snapshot has no history.
+    pub(super) fn compacted(&self) -> Result<i64, FoldError> {
+        let meta = copy(&Db::open(self.base)?, META)?;
+        let revisions = COMPACTIONS.iter().filter_map(|key| meta.get(*key));
+        Ok(revisions.map(|it| revision_of(it)).max().unwrap_or(0))
+    }
+
+    /// The revision and a hash of each key's current record, in the order of the revisions.
+    pub(super) fn digests(&self) -> Result<Vec<(i64, u64)>, FoldError> {
+        let (db, compacted) = (Db::open(self.base)?, self.compacted()?);
+        let mut kept = self.current(&db, compacted)?.into_iter().peekable();
+        let (mut all, mut index) = (Vec::new(), 0);
+        self.records(&db, compacted, &mut |record| {
+            index += 1;
+            let is_kept = kept.next_if_eq(&index).is_some();
+            if is_kept && !record.is_deletion() && !record.value.is_empty() {
+                let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(record.value);
+                all.push((revision_of(record.name), hash));
+            }
+            Ok(())
+        })?;
+        Ok(all)
+    }
+
     /// Returns the size of the snapshot, and its digest in hex.
     pub(super) fn write(
         &self,
         out: File,
         space: &dyn SpaceCheck,
     ) -> Result<(u64, String), FoldError> {
-        let db = Db::open(self.base)?;
+        let (db, compacted) = (Db::open(self.base)?, self.compacted()?);
         let mut meta = copy(&db, META)?;
-        let compactions = [&b"scheduledCompactRev"[..], b"finishedCompactRev"];
-        let compacted =
-            compactions.iter().filter_map(|key| meta.get(*key)).map(|it| revision_of(it));
-        let compacted = compacted.max().unwrap_or(0);
         if compacted > self.revision {
             return Err(FoldError::Base(format!("was compacted at revision {compacted}")));
         }
-        meta.extend(compactions.map(|key| (key.to_owned(), name_of(self.revision, 0))));
+        meta.extend(COMPACTIONS.map(|key| (key.to_owned(), name_of(self.revision, 0))));
 
         let mut kept = self.current(&db, compacted)?.into_iter().peekable();
         let (mut out, mut leases) = (Writer::new(out)?, copy(&db, LEASES)?);

@@ -3,16 +3,25 @@
 //! A recorder stores every revision in segments, beside ordinary backups. A fold of a backup and the
 //! segments after it is a plain snapshot of any later revision.
 
+mod bundle;
 mod catalog;
+mod chain;
 mod extract;
 mod fold;
 mod moment;
 mod record;
 mod segment;
+mod state;
 mod upkeep;
 
-pub use catalog::{Catalog, Window};
-pub use extract::{Extracted, extract};
+pub use catalog::{Catalog, Window, check_reported};
+pub use chain::{Chain, Extracted, Staged};
+pub use extract::{despite_merges, extract};
+pub use fold::FoldError;
+pub use jiff::tz::TimeZone;
 pub use moment::{Moment, local_zone};
-pub use record::{Notice, Recorder};
+pub use record::{Connect, Notice, Recorder};
+pub(crate) use segment::DIRECTORY;
 pub use segment::{Segment, verify};
+pub use state::State;
+pub use upkeep::SNAPSHOTS;

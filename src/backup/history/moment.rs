@@ -17,6 +17,45 @@ pub enum Moment {
 }
 
 impl Moment {
+    /// Reads a moment in the API, where an empty text is the newest.
+    ///
+    /// # Errors
+    /// When it is neither a revision nor an RFC 3339 time.
+    pub fn from_api(text: &str) -> Result<Self, crate::Error> {
+        let given = text
+            .parse()
+            .ok()
+            .map(Self::Revision)
+            .or_else(|| Timestamp::parse(text).map(Self::Time));
+        let invalid = || format!("spec.to: {text:?} is neither a revision nor an RFC 3339 time");
+        given
+            .or(text.is_empty().then_some(Self::Latest))
+            .ok_or_else(|| crate::Error::Config(invalid()))
+    }
+
+    /// Names it for a user in this time zone.
+    #[must_use]
+    pub fn describe(self, zone: &TimeZone) -> String {
+        match self {
+            Self::Latest => "the last moment".into(),
+            Self::Revision(revision) => format!("revision {revision}"),
+            Self::Time(time) => {
+                let time = time.to_jiff().unwrap_or_default();
+                format!("{:.0}", time.display_with_offset(zone.to_offset(time)))
+            }
+        }
+    }
+
+    /// Its form in the API.
+    #[must_use]
+    pub fn to_api(self) -> Option<String> {
+        match self {
+            Self::Latest => None,
+            Self::Revision(revision) => Some(revision.to_string()),
+            Self::Time(time) => Some(time.to_string()),
+        }
+    }
+
     /// Parses a revision, an RFC 3339 time, a local time with or without a date, or an age.
     ///
     /// # Errors

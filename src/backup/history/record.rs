@@ -12,13 +12,14 @@ use etcd_operator_etcd::client::{CALL_TIMEOUT, Changes, EtcdClient, Event, Revis
 use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_types::{ClusterId, Timestamp};
 use futures::StreamExt as _;
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use prost::Message as _;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::catalog::Catalog;
 use super::segment::{self, Encoder, Entry, Lease, Segment};
+use super::state::State;
 use crate::error::{Error, from_io};
 use crate::manifest::{ClusterLineage, Name};
 use crate::space::SpaceCheck;
@@ -33,28 +34,35 @@ const QUEUE: usize = 4;
 /// From further behind, a new backup costs etcd less than a watch.
 const LONGEST_CATCH_UP: i64 = 20_000;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// An open watch delays a member's shutdown, so it is closed once the member refuses new calls.
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const RESTART_INTERVAL: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The TTL of a lease that has ended within seconds of its use.
 const SHORT_TTL: i64 = 60;
 const CACHED_LEASES: usize = 10_000;
 
+/// Creates new clients, so that each watch uses the current certificate.
+pub type Connect<'a> = dyn Fn() -> BoxFuture<'a, Result<Vec<EtcdClient>, Error>> + Sync + 'a;
+
 /// The continuous backup of one cluster into one store.
 pub struct Recorder<'a> {
-    /// The members that may be watched.
-    pub members: &'a [EtcdClient],
+    /// Connects to the members that may be watched.
+    pub connect: &'a Connect<'a>,
     /// Where the segments and the backups go.
     pub store: &'a Store,
     /// The space there.
     pub space: &'a dyn SpaceCheck,
-    /// The cluster, and the template of its backups. The ID is the start of theirs, and only such
-    /// backups are pruned.
+    /// The cluster and the EtcdBackup, as its snapshots name them. Only those are pruned.
     pub request: &'a Request,
     /// How far back every moment stays restorable.
     pub window: Duration,
     /// The current time.
     pub clock: fn() -> Timestamp,
-    /// Is told what happens.
+    /// What it has stored.
+    pub state: &'a State,
+    /// Is told what happens, but not of a failure that repeats.
     pub notify: &'a (dyn Fn(Notice<'_>) + Sync),
 }
 
@@ -66,9 +74,9 @@ pub enum Notice<'a> {
     Gap(i64, i64),
     /// It has stored a segment.
     Stored(&'a Segment),
-    /// It has taken a backup.
+    /// It has taken a snapshot.
     BackedUp(&'a Name),
-    /// It has removed this backup to free space, so the window is shorter.
+    /// It has removed this snapshot to free space, so the window is shorter.
     Shortened(&'a Name),
     /// Something has failed, and will be retried.
     Failed(&'a Error),
@@ -82,7 +90,7 @@ impl fmt::Display for Notice<'_> {
                 write!(f, "revisions {} to {last} are not recorded", after + 1)
             }
             Self::Stored(segment) => write!(f, "stored {}", segment.name()),
-            Self::BackedUp(name) => write!(f, "took the backup {}", name.data()),
+            Self::BackedUp(name) => write!(f, "took the snapshot {}", name.data()),
             Self::Shortened(name) => {
                 write!(f, "removed {} to free space, so the window is shorter", name.data())
             }
@@ -121,23 +129,41 @@ impl<E: Into<Error>> From<E> for Stop {
 }
 
 impl Recorder<'_> {
-    /// Records until the future is dropped.
+    /// Like [`Self::run`], but starts again after any failure.
+    pub async fn run_forever(&self) -> Infallible {
+        loop {
+            let Err(error) = self.run().await;
+            self.tell(Notice::Failed(&error));
+            sleep(RESTART_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn tell(&self, notice: Notice<'_>) {
+        if self.state.note(&notice) {
+            (self.notify)(notice);
+        }
+    }
+
+    /// Records until the future is dropped. The owner takes the snapshots that the state asks for.
     ///
     /// # Errors
     /// When no member responds or the store cannot be read at the start, or when the store has
     /// another history of this cluster. Other failures are retried.
     pub async fn run(&self) -> Result<Infallible, Error> {
         let (_, cluster, _) = self.source(self.request.cluster_id).await?;
-        let tag = segment::tag(&ClusterLineage {
-            cluster_uid: self.request.cluster_uid.clone(),
-            cluster_id: cluster.to_string(),
-            lineage: self.request.lineage.max(1),
-        });
-        let (mut end, due) = (self.stored_end(&tag).await?, Notify::new());
+        let tag = segment::tag(
+            &self.request.backup,
+            &ClusterLineage {
+                cluster_uid: self.request.cluster_uid.clone(),
+                cluster_id: cluster.to_string(),
+                lineage: self.request.lineage.max(1),
+            },
+        );
+        let mut end = self.stored_end(&tag).await?;
         let record = async {
             loop {
-                match self.watch(cluster, &tag, &mut end, &due).await {
-                    Stop::Failed(error) => (self.notify)(Notice::Failed(&error)),
+                match self.watch(cluster, &tag, &mut end).await {
+                    Stop::Failed(error) => self.tell(Notice::Failed(&error)),
                     Stop::Diverged(revision) => return revision,
                 }
                 sleep(RETRY_INTERVAL).await;
@@ -148,7 +174,7 @@ impl Recorder<'_> {
                 "etcd does not have the revision {revision} that was recorded here, so it was \
                  restored or replaced; record it in another location"
             ))),
-            never = self.keep_up(cluster, &tag, &due) => Ok(never),
+            never = self.keep_up(&tag) => Ok(never),
         }
     }
 
@@ -156,8 +182,8 @@ impl Recorder<'_> {
     pub(super) async fn source(
         &self,
         cluster: Option<ClusterId>,
-    ) -> Result<(&EtcdClient, ClusterId, i64), Error> {
-        let probes = self.members.iter().map(|etcd| async move {
+    ) -> Result<(EtcdClient, ClusterId, i64), Error> {
+        let probes = (self.connect)().await?.into_iter().map(|etcd| async move {
             let (status, (id, revision)) =
                 tokio::try_join!(etcd.status(PROBE_TIMEOUT), etcd.revision(PROBE_TIMEOUT))?;
             if cluster.is_some_and(|wanted| wanted != id) {
@@ -185,20 +211,20 @@ impl Recorder<'_> {
                 Ok(())
             });
         if let Err(error) = read {
-            (self.notify)(Notice::Failed(&error));
+            self.tell(Notice::Failed(&error));
             return Ok(End { time, ..End::default() });
         }
         Ok(End { revision: newest.last, time, events })
     }
 
-    /// Records from one member until something fails. `due` is signalled when a backup may be
-    /// needed, or space.
-    async fn watch(&self, cluster: ClusterId, tag: &str, end: &mut End, due: &Notify) -> Stop {
+    /// Records from one member until something fails.
+    async fn watch(&self, cluster: ClusterId, tag: &str, end: &mut End) -> Stop {
         let (etcd, mut changes, after) = match self.resume(cluster, end).await {
             Ok(resumed) => resumed,
             Err(stop) => return stop,
         };
-        (self.notify)(Notice::Watching(etcd.endpoint(), after));
+        let etcd = &etcd;
+        self.tell(Notice::Watching(etcd.endpoint(), after));
         let from = (self.clock)().max(end.time);
         let segment = Segment { tag: tag.to_owned(), after, last: after, from, until: from };
         let (queue, mut queued) = mpsc::channel(QUEUE);
@@ -208,7 +234,12 @@ impl Recorder<'_> {
                 queue,
                 clock: self.clock,
             };
-            let Err(error) = open.receive(etcd, &mut changes).await;
+            let Err(error) = tokio::select! {
+                ended = open.receive(etcd, &mut changes) => ended,
+                ended = probe(etcd) => ended,
+            };
+            // The watch is closed before the queue has been stored.
+            drop(changes);
             // This may be the last that is heard of the cluster.
             if !open.pending.entries.is_empty() {
                 let _ = open.close();
@@ -220,8 +251,9 @@ impl Recorder<'_> {
             while let Some(mut pending) = queued.recv().await {
                 add_leases(etcd, &mut pending.entries, &mut ttls).await;
                 let stored = self.upload(pending, end).await;
+                // A snapshot may be needed, or space.
                 if std::mem::take(&mut is_first) || stored.is_err() {
-                    due.notify_one();
+                    self.state.due.notify_one();
                 }
                 stored?;
             }
@@ -237,7 +269,7 @@ impl Recorder<'_> {
         &self,
         cluster: ClusterId,
         end: &End,
-    ) -> Result<(&EtcdClient, Changes, i64), Stop> {
+    ) -> Result<(EtcdClient, Changes, i64), Stop> {
         let (etcd, _, current) = self.source(Some(cluster)).await?;
         if current < end.revision {
             return Err(Stop::Diverged(end.revision));
@@ -262,9 +294,10 @@ impl Recorder<'_> {
             }
         }
         if end.revision > 0 && current > end.revision {
-            (self.notify)(Notice::Gap(end.revision, current));
+            self.tell(Notice::Gap(end.revision, current));
         }
-        Ok((etcd, etcd.changes(current + 1).await?, current))
+        let changes = etcd.changes(current + 1).await?;
+        Ok((etcd, changes, current))
     }
 
     async fn upload(
@@ -285,8 +318,15 @@ impl Recorder<'_> {
         self.store.put(&segment.name(), bytes).await?;
         let events = events.or(end.events.take().filter(|_| end.revision == segment.last));
         *end = End { revision: segment.last, time: segment.until, events };
-        (self.notify)(Notice::Stored(&segment));
+        self.tell(Notice::Stored(&segment));
         Ok(())
+    }
+}
+
+async fn probe(etcd: &EtcdClient) -> Result<Infallible, Error> {
+    loop {
+        sleep(PROBE_INTERVAL).await;
+        etcd.status(CALL_TIMEOUT).await?;
     }
 }
 

@@ -12,7 +12,7 @@ use prost::Message;
 use sha2::{Digest as _, Sha256};
 
 use crate::error::Error;
-use crate::manifest::ClusterLineage;
+use crate::manifest::{ClusterLineage, Manifest};
 use crate::stream::WINDOW_LOG;
 use crate::take::LEVEL;
 
@@ -27,7 +27,7 @@ const LARGEST_ENTRY: u32 = 1 << 30;
 /// A segment, as its name describes it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
-    /// A digest of the cluster and its lineage.
+    /// A digest of the EtcdBackup's name, the cluster and its lineage.
     pub tag: String,
     /// The revision before its first.
     pub after: i64,
@@ -39,9 +39,15 @@ pub struct Segment {
     pub until: Timestamp,
 }
 
-pub(super) fn tag(of: &ClusterLineage) -> String {
-    let digest = Sha256::digest(format!("{}/{}/{}", of.cluster_uid, of.cluster_id, of.lineage));
+pub(super) fn tag(backup: &str, of: &ClusterLineage) -> String {
+    let ClusterLineage { cluster_uid, cluster_id, lineage } = of;
+    let digest = Sha256::digest(format!("{backup}/{cluster_uid}/{cluster_id}/{lineage}"));
     hex(digest.get(..8).unwrap_or_default())
+}
+
+/// The tag of the segments that continue a snapshot.
+pub(super) fn tag_of(snapshot: &Manifest) -> String {
+    tag(&snapshot.backup, &snapshot.cluster_lineage())
 }
 
 impl Segment {

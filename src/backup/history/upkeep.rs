@@ -1,29 +1,30 @@
-//! What a recorder does beside the watch: it takes backups, prunes, and merges segments.
+//! What a recorder does beside the watch: it asks for snapshots, prunes, and merges segments.
 //!
 //! Each round starts from a listing, so it may be interrupted anywhere.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use etcd_operator_types::{ClusterId, Timestamp};
-use tokio::sync::Notify;
+use etcd_operator_types::Timestamp;
 use tokio::time::{sleep, timeout};
 
+use super::bundle;
 use super::catalog::{Catalog, reached, runs, timed_runs};
 use super::record::{Notice, Recorder};
-use super::segment::{self, Encoder, Segment};
+use super::segment::{self, Encoder, Segment, tag_of};
 use crate::error::{Error, FailureReason, from_io};
-use crate::manifest::Name;
 use crate::progress::Progress;
+use crate::prune::{Owner, prune};
+use crate::retention::Retention;
 use crate::store::Backup;
 use crate::take::{Request, take};
 
 const INTERVAL: Duration = Duration::from_secs(60);
-const SHORTEST_INTERVAL: Duration = Duration::from_secs(5);
-/// The number of backups in a window, unless much is written.
-const BACKUPS: u32 = 4;
-/// Segments are worth a new backup once they are as large as the last one, and have this size.
+const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of snapshots in a window, unless much is written.
+pub const SNAPSHOTS: u32 = 4;
+/// Segments are worth a new snapshot once they are as large as the last one, and have this size.
 const LEAST_CHANGE: u64 = 64 << 20;
 /// Segments are merged for each such period, once it has passed.
 const PERIODS: [Duration; 2] = [Duration::from_secs(3600), Duration::from_secs(60)];
@@ -31,99 +32,121 @@ const PERIODS: [Duration; 2] = [Duration::from_secs(3600), Duration::from_secs(6
 const MERGED_BYTES: u64 = 8 << 20;
 
 impl Recorder<'_> {
-    pub(super) async fn keep_up(&self, cluster: ClusterId, tag: &str, due: &Notify) -> Infallible {
+    /// Takes the snapshots that are needed, for an owner that has no other way to take them.
+    pub async fn take_snapshots(&self) -> Infallible {
         loop {
-            let _ = timeout(INTERVAL, due.notified()).await;
-            // Each is tried even if another fails.
-            for result in
-                [self.back_up(cluster, tag).await, self.prune(tag).await, self.merge(tag).await]
+            sleep(SHORTEST_INTERVAL).await;
+            if self.state.needs_snapshot()
+                && let Err(error) = self.take_snapshot().await
             {
-                result.unwrap_or_else(|error| (self.notify)(Notice::Failed(&error)));
+                (self.notify)(Notice::Failed(&error));
+                sleep(INTERVAL).await;
+            }
+        }
+    }
+
+    async fn take_snapshot(&self) -> Result<(), Error> {
+        let (now, progress) = ((self.clock)(), Progress::default());
+        let id = format!("{}-{}", self.request.id, now.as_millis());
+        let request = Request { id, ..self.request.clone() };
+        let (etcd, ..) = self.source(request.cluster_id).await?;
+        let taken = take(&etcd, self.store, self.space, &request, now, &progress).await?;
+        self.state.snapshot_taken();
+        self.tell(Notice::BackedUp(&taken.name));
+        // This removes only what was left unfinished long ago.
+        let owner =
+            Owner { backup: &request.backup, lineage: Some(&taken.manifest.cluster_lineage()) };
+        prune(self.store, owner, Retention::default(), None, now).await.map(drop)
+    }
+
+    pub(super) async fn keep_up(&self, tag: &str) -> Infallible {
+        loop {
+            let _ = timeout(INTERVAL, self.state.due.notified()).await;
+            let failure = self.round(tag).await.err();
+            let text = failure.as_ref().map(Error::to_string).unwrap_or_default();
+            if self.state.upkeep_failed(text) {
+                failure.iter().for_each(|error| (self.notify)(Notice::Failed(error)));
             }
             sleep(SHORTEST_INTERVAL).await;
         }
     }
 
-    async fn back_up(&self, cluster: ClusterId, tag: &str) -> Result<(), Error> {
-        let (catalog, now) = (Catalog::of(self.store).await?, (self.clock)());
-        if !is_backup_due(&catalog, tag, self.window, now) {
-            return self.shorten(&catalog, tag, MERGED_BYTES).await;
-        }
-        let size = catalog.backups_of(tag).next_back().map_or(0, |it| it.manifest.db_bytes);
-        self.shorten(&catalog, tag, size).await?;
-        let id = format!("{}-{}", self.request.id, now.as_millis());
-        let request = Request { id, cluster_id: Some(cluster), ..self.request.clone() };
-        let (etcd, ..) = self.source(Some(cluster)).await?;
-        let backup =
-            take(etcd, self.store, self.space, &request, (self.clock)(), &Progress::default())
-                .await?;
-        (self.notify)(Notice::BackedUp(&backup.name));
-        Ok(())
+    async fn round(&self, tag: &str) -> Result<(), Error> {
+        let (announced, now) = (self.state.announced(), (self.clock)());
+        let mut own = self.own(tag).await?;
+        let is_due = is_backup_due(&own, tag, self.window, now);
+        let last = own.backups.last().filter(|_| is_due);
+        let room = last.map_or(0, |it| it.manifest.db_bytes) + MERGED_BYTES;
+        // A store that refuses deletions is still recorded into.
+        let pruned = self.prune(&mut own, room, now).await;
+        self.state.listed(announced, &own, is_due);
+        self.merge(&own, tag, now).await.and(pruned)
     }
 
-    /// Gives up the oldest part of the window until there is room for so many bytes. The newest
-    /// backup and what follows it always stay.
-    async fn shorten(&self, catalog: &Catalog, tag: &str, bytes: u64) -> Result<(), Error> {
-        let all = Vec::from_iter(catalog.backups_of(tag));
-        for (oldest, next) in all.iter().zip(all.iter().skip(1)) {
-            if self.space.check(bytes).is_ok() {
-                break;
-            }
-            self.remove_before(catalog, tag, next).await?;
-            if self.owns(&oldest.name) {
-                (self.notify)(Notice::Shortened(&oldest.name));
-            }
-        }
-        Ok(())
-    }
-
-    async fn prune(&self, tag: &str) -> Result<(), Error> {
-        let (catalog, now) = (Catalog::of(self.store).await?, (self.clock)());
-        if let Some(base) =
-            catalog.backups_of(tag).rfind(|it| now.since(reached(it)) >= self.window)
-        {
-            self.remove_before(&catalog, tag, base).await?;
-        }
-        let is_abandoned = |name: &Name| {
-            let age = now.since(Timestamp::from_seconds(name.taken.as_second()));
-            self.owns(name) && age > self.request.timeout
+    /// What this recorder and its predecessors have stored. A bucket may be shared with a cluster of
+    /// the same name, while a directory is not.
+    async fn own(&self, tag: &str) -> Result<Catalog, Error> {
+        let (all, Request { backup, cluster_uid, .. }) =
+            (Catalog::of(self.store).await?, self.request);
+        let is_own = |it: &&Backup| {
+            it.manifest.backup == *backup
+                && (self.store.is_local() || it.manifest.cluster_uid == *cluster_uid)
         };
-        for name in self.store.list().await?.unfinished.iter().filter(|it| is_abandoned(it)) {
-            self.store.remove(name).await?;
-        }
-        for (file, _) in self.store.staged()?.iter().filter(|(_, name)| is_abandoned(name)) {
-            std::fs::remove_file(file).map_err(|error| from_io("cannot remove a file", &error))?;
-        }
-        Ok(())
+        let earlier = all.backups.iter().filter(is_own).map(|it| tag_of(&it.manifest));
+        let tags = BTreeSet::from_iter(earlier.chain([tag.to_owned()]));
+        Ok(all.with_tags(&tags))
     }
 
-    fn owns(&self, name: &Name) -> bool {
-        name.id.strip_prefix(&self.request.id).is_some_and(|rest| rest.starts_with('-'))
+    /// Removes what has left the window, and then its oldest part until there is room for so many
+    /// bytes. The newest snapshot of each lineage and the segments after it always stay.
+    async fn prune(&self, own: &mut Catalog, room: u64, now: Timestamp) -> Result<(), Error> {
+        for base in own.backups.clone() {
+            let tag = tag_of(&base.manifest);
+            let previous = own.backups_of(&tag).rfind(|it| it.name < base.name).cloned();
+            let is_needed = previous.filter(|_| now.since(reached(&base)) < self.window);
+            if is_needed.is_some() && self.space.check(room).is_ok() {
+                continue;
+            }
+            self.remove_before(own, &tag, &base).await?;
+            if let Some(previous) = is_needed {
+                self.state.shortened(reached(&base) + self.window);
+                self.tell(Notice::Shortened(&previous.name));
+            }
+        }
+        let is_orphan = |it: &&Segment| {
+            now.since(it.until) > self.window && own.backups_of(&it.tag).next().is_none()
+        };
+        for segment in own.segments.keys().filter(is_orphan) {
+            self.store.delete(&segment.name()).await?;
+        }
+        self.store.remove_staged(segment::DIRECTORY, INTERVAL);
+        bundle::prune(self.store, now).await
     }
 
-    /// Removes what is needed only for the moments before a backup.
+    /// Removes what is needed only for the moments before a snapshot.
     async fn remove_before(
         &self,
-        catalog: &Catalog,
+        own: &mut Catalog,
         tag: &str,
         base: &Backup,
     ) -> Result<(), Error> {
-        for backup in
-            catalog.backups_of(tag).filter(|it| it.name < base.name && self.owns(&it.name))
-        {
-            self.store.remove(&backup.name).await?;
+        let earlier = Vec::from_iter(own.backups_of(tag).filter(|it| it.name < base.name).cloned());
+        for snapshot in earlier {
+            self.store.remove(&snapshot.name).await?;
+            own.backups.retain(|it| *it != snapshot);
         }
         let is_older =
             |it: &&Segment| it.last <= base.manifest.revision && it.until < reached(base);
-        for segment in catalog.segments_of(tag).filter(is_older) {
+        for segment in Vec::from_iter(own.segments_of(tag).filter(is_older).cloned()) {
             self.store.delete(&segment.name()).await?;
+            own.segments.remove(&segment);
         }
         Ok(())
     }
 
-    async fn merge(&self, tag: &str) -> Result<(), Error> {
-        let (catalog, mut result) = (Catalog::of(self.store).await?, Ok(()));
-        for (merged, parts) in merges(&catalog, tag, (self.clock)()) {
+    async fn merge(&self, own: &Catalog, tag: &str, now: Timestamp) -> Result<(), Error> {
+        let mut result = Ok(());
+        for (merged, parts) in merges(own, tag, now) {
             match self.merge_one(merged, parts).await {
                 // Another recorder has merged them.
                 Err(Error::Store { reason: FailureReason::StoreMissing, .. }) | Ok(()) => {}
@@ -169,7 +192,8 @@ fn is_backup_due(catalog: &Catalog, tag: &str, window: Duration, now: Timestamp)
     };
     let later = parts.into_iter().filter(|it| it.after >= base.manifest.revision);
     let changed: u64 = later.filter_map(|it| catalog.segments.get(it)).sum();
-    now.since(reached(base)) >= window / BACKUPS || changed >= base.manifest.bytes.max(LEAST_CHANGE)
+    now.since(reached(base)) >= window / SNAPSHOTS
+        || changed >= base.manifest.bytes.max(LEAST_CHANGE)
 }
 
 /// The segments to write, each with those that it replaces.

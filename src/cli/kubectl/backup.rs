@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::backup::Copy;
+use etcd_operator_api::backup::{Copy, Recording};
 use etcd_operator_api::{EtcdBackup, EtcdBackupSpec};
+use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_controller::BackupReason;
 use etcd_operator_types::Timestamp;
@@ -113,6 +114,8 @@ struct Summary {
     reason: String,
     message: String,
     newest: Vec<Copy>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recordings: Vec<Recording>,
 }
 
 fn summarize(backup: &EtcdBackup) -> Summary {
@@ -121,7 +124,8 @@ fn summarize(backup: &EtcdBackup) -> Summary {
         .backup_interval_in_second
         .filter(|seconds| *seconds > 0)
         .map(|seconds| format!("every {seconds} s"));
-    let schedule = policy.schedule.or(every).unwrap_or_else(|| "once".into());
+    let other = if backup.spec.continuous.is_some() { "continuous" } else { "once" };
+    let schedule = policy.schedule.or(every).unwrap_or_else(|| other.into());
     let status = backup.status.clone().unwrap_or_default();
     Summary {
         name: backup.name_any(),
@@ -132,6 +136,7 @@ fn summarize(backup: &EtcdBackup) -> Summary {
         reason: if status.run.is_some() { "UnderWay".into() } else { status.reason },
         message: status.message,
         newest: status.newest,
+        recordings: status.recordings,
     }
 }
 
@@ -139,7 +144,12 @@ fn show(format: Format, backups: &[EtcdBackup]) -> Result<(), KubectlError> {
     let all: Vec<Summary> = backups.iter().map(summarize).collect();
     match format.output {
         Output::Json => print_json(&all)?,
-        Output::Table => print(&text(&all, clock::now())),
+        Output::Table => {
+            let recordings = Vec::from_iter(all.iter().flat_map(|summary| &summary.recordings));
+            print(
+                &(text(&all, clock::now()) + &restorable(&recordings, clock::now(), &local_zone())),
+            );
+        }
     }
     Ok(())
 }
@@ -189,6 +199,38 @@ fn text(all: &[Summary], now: Timestamp) -> String {
     let why =
         |summary: &Summary| format!("{}: {}: {}\n", summary.name, summary.reason, summary.message);
     table(&rows) + &all.iter().filter(has_problem).map(why).collect::<String>()
+}
+
+/// A row for each window of each copy of the continuous backups, followed by their problems.
+fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String {
+    if copies.is_empty() {
+        return String::new();
+    }
+    let mut rows = vec![["NAME", "WHERE", "SNAPSHOTS", "SIZE", "RESTORABLE"].map(str::to_owned)];
+    let mut notes = Vec::new();
+    for copy in copies {
+        let place = if copy.node.is_empty() { &copy.path } else { &copy.node };
+        let time = |time| if time < now { Moment::Time(time).describe(zone) } else { "now".into() };
+        // The start is rounded up, so that it can be given back as a moment.
+        let start = |from: Timestamp| time(from + Duration::from_millis(999));
+        let windows = copy.times(now).into_iter();
+        let mut windows =
+            windows.map(|(from, until)| format!("{} to {}", start(from), time(until)));
+        let (snapshots, size) = (copy.snapshots.to_string(), size(copy.bytes.unsigned_abs()));
+        let first = windows.next().unwrap_or_else(|| "nothing yet".into());
+        rows.push([copy.name.clone(), place.clone(), snapshots, size, first]);
+        rows.extend(windows.map(|window| ["", "", "", "", &window].map(str::to_owned)));
+        let problem = match (copy.reason.as_str(), copy.message.as_str()) {
+            ("", _) if copy.is_silent(now) => Some("the recorder has stopped reporting".into()),
+            ("", "") => None,
+            ("", message) => Some(message.to_owned()),
+            (reason, message) => Some(format!("{reason}: {message}")),
+        };
+        let short = copy.shortened.then(|| "the window was shortened to free disk space".into());
+        let note = |text: String| format!("{} on {place}: {text}\n", copy.name);
+        notes.extend(problem.into_iter().chain(short).map(note));
+    }
+    format!("\n{}{}", table(&rows), notes.concat())
 }
 
 #[cfg(test)]

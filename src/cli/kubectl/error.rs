@@ -75,6 +75,10 @@ pub(super) enum KubectlError {
     BackupDeleted(String),
     #[error("EtcdBackup {0} has no backup yet: see `kubectl etcd backups`")]
     NoBackupYet(String),
+    #[error("--to: EtcdBackup {0} is not continuous; see `kubectl etcd backups`")]
+    NotContinuous(String),
+    #[error(transparent)]
+    Moment(etcd_operator_backup::Error),
     #[error("--node: the backups of {0} are stored in a bucket")]
     StoredInBucket(String),
     #[error("--path: the backups of {0} are stored on nodes; select one with --node")]

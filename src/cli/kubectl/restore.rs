@@ -7,6 +7,7 @@ use etcd_operator_api::backup::Bucket;
 use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdRestore};
+use etcd_operator_backup::history::{Moment, check_reported, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_controller::restore_id;
@@ -20,6 +21,7 @@ use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
 use crate::output::errln;
+use crate::snapshot::To;
 
 /// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
 /// half of that within a day.
@@ -45,7 +47,7 @@ enum ApiData {
 
 #[derive(Args)]
 pub(super) struct Restore {
-    /// The EtcdBackup whose latest backup is restored.
+    /// The EtcdBackup whose latest backup is restored, or its moment --to.
     #[arg(required_unless_present = "node")]
     backup: Option<String>,
     /// Restore this backup instead of the latest, by its path on a node (see `snapshot list`) or in
@@ -55,6 +57,8 @@ pub(super) struct Restore {
     /// The node that stores --path, unless it is in a bucket.
     #[arg(long, requires = "path")]
     node: Option<String>,
+    #[command(flatten)]
+    to: To,
     /// Confirm that all writes since the backup will be lost, in every namespace.
     #[arg(long)]
     may_lose_writes: bool,
@@ -69,7 +73,8 @@ impl Restore {
         let cluster = object.name_any();
         let backup = self.get_backup(session, &cluster).await?;
         let (path, node) = (self.path.as_deref(), self.node.as_deref());
-        let (spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, clock::now())?;
+        let (to, now) = (self.to.to, clock::now());
+        let (spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, to, now)?;
         if !self.may_lose_writes {
             return Err(KubectlError::RestoreNotConfirmed { cluster, backup: what });
         }
@@ -187,13 +192,23 @@ fn restore_spec(
     backup: Option<&EtcdBackup>,
     path: Option<&str>,
     node: Option<&str>,
+    to: Option<Moment>,
     now: Timestamp,
 ) -> Result<(EtcdRestoreSpec, String), KubectlError> {
     let name = backup.map(ResourceExt::name_any).unwrap_or_default();
     let newest =
         backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
+    let recordings = backup.and_then(|backup| Some(&backup.status.as_ref()?.recordings[..]));
+    let (recordings, zone) = (recordings.unwrap_or_default(), local_zone());
+    let moment = to.unwrap_or(Moment::Latest);
     let what = match (path, newest) {
+        (Some(path), _) if to.is_some() => format!("{} of {path}", moment.describe(&zone)),
         (Some(path), _) => path.to_owned(),
+        _ if !recordings.is_empty() => {
+            check_reported(recordings, moment, now, &zone).map_err(KubectlError::Moment)?;
+            format!("{} of {name}", moment.describe(&zone))
+        }
+        _ if to.is_some() => return Err(KubectlError::NotContinuous(name)),
         (None, Some(taken)) => {
             let (revision, age) = (taken.revision, age(&taken.time, now));
             format!("the latest backup of {name} (revision {revision}, {age} old)")
@@ -207,8 +222,11 @@ fn restore_spec(
         s3: None,
         abs: None,
         gcs: None,
+        to: moment.to_api(),
     };
-    let location = path.or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
+    let recorded = recordings.first().map(|copy| copy.path.as_str());
+    let location =
+        path.or(recorded).or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
     let bucket = backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location));
     match (bucket, path, node) {
         (Some(_), _, Some(_)) => return Err(KubectlError::StoredInBucket(name)),
@@ -305,8 +323,8 @@ mod tests {
             "gs://bucket/x.db.zst",
         );
         let spec_of = |backup: &EtcdBackup, path: Option<&str>, node: Option<&str>| {
-            let (spec, what) =
-                restore_spec("c", Some(backup), path, node, NOW).map_err(|why| why.to_string())?;
+            let (spec, what) = restore_spec("c", Some(backup), path, node, None, NOW)
+                .map_err(|why| why.to_string())?;
             Ok::<_, String>((serde_json::to_value(&spec).unwrap(), what))
         };
         let (spec, what) = spec_of(&on_nodes, None, None).unwrap();
@@ -336,7 +354,7 @@ mod tests {
         assert_eq!(spec["gcs"], json!({"path": "bucket/y.db.zst", "gcpSecret": "g"}));
 
         // A file that belongs to no EtcdBackup.
-        let (spec, _) = restore_spec("c", None, Some("/b/y.db.zst"), Some("cp3"), NOW)
+        let (spec, _) = restore_spec("c", None, Some("/b/y.db.zst"), Some("cp3"), None, NOW)
             .map_err(|why| why.to_string())
             .unwrap();
         assert_eq!(spec.node.unwrap().path, "/b/y.db.zst");

@@ -106,6 +106,8 @@ pub(super) enum RecoverError {
     #[error("{0}; get a new presigned URL, or copy the backup to this node")]
     Download(#[source] etcd_operator_backup::Error),
     #[error(transparent)]
+    History(etcd_operator_backup::Error),
+    #[error(transparent)]
     Unpack(#[from] UnpackError),
     #[error(transparent)]
     BackupVersion(#[from] BackupVersionError),

@@ -7,7 +7,8 @@ use std::str::FromStr;
 use clap::Args;
 use etcd_operator_agent::has_cluster;
 use etcd_operator_backup::{
-    SpaceCheck, SpaceError, Verified, fetch, make_plain, manifest_beside, write_plain,
+    DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, remove_partial,
+    write_plain,
 };
 use etcd_operator_node::contract::{Paths, Source};
 use etcd_operator_node::files;
@@ -23,6 +24,7 @@ use super::request::{RebuildFlags, Request, next_lineage};
 use super::target::Target;
 use crate::mode::Mode;
 use crate::output::outln;
+use crate::snapshot::To;
 
 /// The size of a segment of etcd's log. etcd does not start without space for one.
 const WAL_SEGMENT_BYTES: u64 = 64 << 20;
@@ -30,9 +32,11 @@ const WAL_SEGMENT_BYTES: u64 = 64 << 20;
 #[derive(Args)]
 pub(super) struct FromSnapshot {
     /// The backup (`.db.zst`) or plain snapshot (`.db`): a file, or an HTTPS URL that needs no
-    /// credentials, such as a presigned URL.
-    #[arg(value_name = "FILE|URL")]
+    /// credentials, such as a presigned URL. Or the directory of a continuous backup.
+    #[arg(value_name = "FILE|DIR|URL")]
     snapshot: Location,
+    #[command(flatten)]
+    to: To,
     /// CA certificates for the URL's server, in PEM format. Default: the public CAs.
     #[arg(long, value_name = "FILE")]
     url_ca: Option<PathBuf>,
@@ -56,7 +60,7 @@ impl FromSnapshot {
                 own.last_index
             );
         }
-        outln!("{}: {}", self.snapshot, self.describe_loss()?);
+        outln!("{}: {}", self.snapshot, self.describe_loss().await?);
         check_space(&paths, self.snapshot.known_size()?)?;
         let steps = [format!(
             "stop etcd; verify {} and unpack it into {}",
@@ -69,8 +73,21 @@ impl FromSnapshot {
             .await
     }
 
+    /// The directory, if the backup is a continuous one.
+    fn history(&self) -> Result<Option<&Path>, RecoverError> {
+        let path = match &self.snapshot {
+            Location::File(path) => path,
+            Location::Url(_) => Path::new("a URL"),
+        };
+        Ok(self.to.applies_to(path).map_err(RecoverError::History)?.then_some(path))
+    }
+
     /// Says which writes a recovery from this backup loses.
-    fn describe_loss(&self) -> Result<String, RecoverError> {
+    async fn describe_loss(&self) -> Result<String, RecoverError> {
+        if let Some(dir) = self.history()? {
+            let moment = self.to.describe(dir).await.map_err(RecoverError::History)?;
+            return Ok(format!("as of {moment}; all later writes will be lost"));
+        }
         let manifest = match &self.snapshot {
             Location::File(file) => manifest_beside(file)?,
             Location::Url(_) => None,
@@ -91,22 +108,29 @@ impl FromSnapshot {
         created.map_err(RecoverError::file(&dir))?;
         remove_partial_files(&dir);
         outln!("reading {} ...", self.snapshot);
-        let verified = self.unpack(paths, &snapshot).await?;
-        outln!("verified a snapshot of {} bytes", verified.db_bytes);
-        check_staged(paths, report, &snapshot, verified.db_bytes).await.inspect_err(|_| {
+        let bytes = self.unpack(paths, &snapshot).await?;
+        outln!("verified a snapshot of {bytes} bytes");
+        check_staged(paths, report, &snapshot, bytes).await.inspect_err(|_| {
             let _ = std::fs::remove_file(&snapshot);
         })
     }
 
-    async fn unpack(&self, paths: &Paths, out: &Path) -> Result<Verified, RecoverError> {
+    /// Returns the size of the snapshot.
+    async fn unpack(&self, paths: &Paths, out: &Path) -> Result<u64, RecoverError> {
+        if let Some(dir) = self.history()? {
+            let space =
+                DiskReserve { dir: paths.recovery(), percent: 0, bytes: 2 * WAL_SEGMENT_BYTES };
+            let extracted = self.to.extract(dir, out, &space).await;
+            return Ok(extracted.map_err(RecoverError::History)?.db_bytes);
+        }
         let space = DataDisk(paths);
         match &self.snapshot {
-            Location::File(file) => Ok(make_plain(file, out, &space).await?),
+            Location::File(file) => Ok(make_plain(file, out, &space).await?.db_bytes),
             Location::Url(url) => {
                 let read = |ca: &Path| std::fs::read(ca).map_err(RecoverError::file(ca));
                 let ca = self.url_ca.as_deref().map(read).transpose()?;
                 let body = fetch(url, ca.as_deref(), None).await.map_err(RecoverError::Download)?;
-                Ok(write_plain(body, &self.snapshot.to_string(), None, out, &space).await?)
+                Ok(write_plain(body, &self.snapshot.to_string(), None, out, &space).await?.db_bytes)
             }
         }
     }
@@ -116,7 +140,7 @@ impl FromSnapshot {
 fn remove_partial_files(dir: &Path) {
     for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
         if path.extension().is_some_and(|extension| extension == "part") {
-            let _ = std::fs::remove_file(path);
+            remove_partial(&path);
         }
     }
 }

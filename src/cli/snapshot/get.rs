@@ -6,6 +6,7 @@ use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, counted, write_plain};
 
 use super::error::SnapshotError;
+use super::moment::To;
 use super::read::{open, parent, with_bar};
 use crate::output::outln;
 
@@ -14,30 +15,34 @@ pub(super) const RESERVE_BYTES: u64 = 128 << 20;
 
 #[derive(Args)]
 pub(super) struct Get {
-    /// The backup (`.db.zst`), or a gzipped snapshot.
+    /// The backup (`.db.zst`), a gzipped snapshot, or the directory of a continuous backup.
     backup: PathBuf,
     /// The file to create. It must not exist.
     #[arg(value_name = "FILE")]
     out: PathBuf,
+    #[command(flatten)]
+    to: To,
 }
 
 impl Get {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
         let reserve =
             DiskReserve { dir: parent(&self.out).to_owned(), percent: 0, bytes: RESERVE_BYTES };
-        let (file, size, manifest) = open(&self.backup).await?;
-        let name = self.backup.display().to_string();
-        let expected = manifest.map(Expected::from);
-        let verified = with_bar("read", async |progress| {
-            write_plain(counted(file, size, progress), &name, expected, &self.out, &reserve).await
-        })
-        .await?;
-        outln!(
-            "{}: {} bytes, SHA-256 of the database {}",
-            self.out.display(),
-            verified.db_bytes,
-            verified.db_sha256
-        );
+        let (bytes, sha256) = if self.to.applies_to(&self.backup)? {
+            let extracted = self.to.extract(&self.backup, &self.out, &reserve).await?;
+            (extracted.db_bytes, extracted.db_sha256)
+        } else {
+            let (file, size, manifest) = open(&self.backup).await?;
+            let name = self.backup.display().to_string();
+            let expected = manifest.map(Expected::from);
+            let verified = with_bar("read", async |progress| {
+                write_plain(counted(file, size, progress), &name, expected, &self.out, &reserve)
+                    .await
+            })
+            .await?;
+            (verified.db_bytes, verified.db_sha256)
+        };
+        outln!("{}: {bytes} bytes, SHA-256 of the database {sha256}", self.out.display());
         Ok(())
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_backup::Store;
+use etcd_operator_backup::history::{Catalog, local_zone};
 
 use super::error::SnapshotError;
 use super::rows::{Row, print};
@@ -19,10 +20,17 @@ pub(super) struct List {
 
 impl List {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let listing = Store::directory(&self.dir)?.list().await?;
+        let store = Store::directory(&self.dir)?;
+        let listing = store.list().await?;
         let rows: Vec<Row> =
             listing.backups.iter().map(|backup| Row::of_backup(&self.dir, backup)).collect();
         print(self.format, &rows);
+        let catalog = Catalog::of(&store).await?;
+        if !catalog.segments.is_empty() {
+            for window in catalog.windows() {
+                errln!("restorable: {}", window.describe(&local_zone()));
+            }
+        }
         for (name, error) in &listing.damaged {
             errln!("{}: {error}", self.dir.join(name.data()).display());
         }

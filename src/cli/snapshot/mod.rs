@@ -4,6 +4,7 @@
 mod error;
 mod get;
 mod list;
+mod moment;
 mod read;
 mod restore;
 mod rows;
@@ -15,6 +16,7 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::moment::{To, parse_moment};
 pub(crate) use self::read::with_bar;
 use crate::runtime::block_on;
 

@@ -4,21 +4,24 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, Verified, counted, unpack};
+use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, counted, unpack};
 use etcd_operator_client::process::shutdown_signal;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
+use super::moment::To;
 use super::read::{open, parent, with_bar};
 use crate::output::{outln, size};
 
 #[derive(Args)]
 pub(super) struct Restore {
-    /// The backup (`.db.zst`), or a snapshot (plain or gzipped).
+    /// The backup (`.db.zst`), a snapshot (plain or gzipped), or the directory of a continuous backup.
     backup: PathBuf,
     /// The data directory to create. It must not exist, and its disk needs twice the size of the
     /// database.
     data_dir: PathBuf,
+    #[command(flatten)]
+    to: To,
     /// The etcdutl binary, of the same version as the etcd that will run.
     #[arg(long, default_value = "etcdutl", value_name = "PROGRAM")]
     etcdutl: PathBuf,
@@ -49,9 +52,9 @@ impl Restore {
             .map_err(SnapshotError::file(dir))?;
         let (snapshot, data) = (work.path().join("snapshot.db"), work.path().join("data"));
         let reserve = DiskReserve::new(dir.to_owned(), 1);
-        let verified = self.unpack(&snapshot, &reserve).await?;
+        let (bytes, sha256) = self.unpack(&snapshot, &reserve).await?;
         // etcdutl makes a second copy of the database.
-        reserve.check(verified.db_bytes)?;
+        reserve.check(bytes)?;
         self.run_etcdutl(&snapshot, &data).await?;
         // After a power cut the data directory must be complete or missing.
         let synced = std::fs::File::open(dir).and_then(|dir| {
@@ -61,19 +64,23 @@ impl Restore {
         });
         synced.map_err(SnapshotError::file(&self.data_dir))?;
         outln!(
-            "{}: restored {} into a new cluster; SHA-256 of the database {}",
+            "{}: restored {} into a new cluster; SHA-256 of the database {sha256}",
             self.data_dir.display(),
-            size(verified.db_bytes),
-            verified.db_sha256
+            size(bytes)
         );
         Ok(())
     }
 
+    /// Returns the size and the digest of the database.
     async fn unpack(
         &self,
         snapshot: &Path,
         reserve: &DiskReserve,
-    ) -> Result<Verified, SnapshotError> {
+    ) -> Result<(u64, String), SnapshotError> {
+        if self.to.applies_to(&self.backup)? {
+            let extracted = self.to.extract(&self.backup, snapshot, reserve).await?;
+            return Ok((extracted.db_bytes, extracted.db_sha256));
+        }
         let mut out =
             tokio::fs::File::create_new(snapshot).await.map_err(SnapshotError::file(snapshot))?;
         let (file, length, manifest) = open(&self.backup).await?;
@@ -82,7 +89,7 @@ impl Restore {
         let verified = with_bar("read", async |progress| {
             unpack(counted(file, length, progress), &name, expected, &mut out, reserve).await
         });
-        Ok(verified.await?)
+        Ok(verified.await.map(|it| (it.db_bytes, it.db_sha256))?)
     }
 
     async fn run_etcdutl(&self, snapshot: &Path, data: &Path) -> Result<(), SnapshotError> {

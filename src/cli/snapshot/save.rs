@@ -4,10 +4,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_backup::{DiskReserve, FailureReason, Request, Store, take};
+use etcd_operator_backup::history::{Notice, Recorder, State};
+use etcd_operator_backup::{DiskReserve, Error, FailureReason, Request, Store, take};
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_tls::client_config;
+use futures::FutureExt as _;
 use rustls::ClientConfig;
 
 use super::error::SnapshotError;
@@ -42,6 +45,17 @@ pub(super) struct Save {
     /// Client key, in PEM format.
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
+    /// Go on recording every change until interrupted, so that any moment of this many seconds can
+    /// be restored. Snapshots are taken and deleted as needed.
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        num_args = 0..=1,
+        require_equals = true,
+        default_missing_value = "86400",
+        value_parser = clap::value_parser!(u64).range(600..=2_678_400)
+    )]
+    continuous: Option<u64>,
     #[command(flatten)]
     format: Format,
 }
@@ -61,8 +75,12 @@ impl Save {
             operator_version: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let reserve = DiskReserve::new(self.dir.clone(), 1);
+        if let Some(seconds) = self.continuous {
+            let request = &Request { backup: "continuous".into(), id: "auto".into(), ..request };
+            return self.record(tls, &store, &reserve, request, Duration::from_secs(seconds)).await;
+        }
         let mut failures = Vec::new();
-        for url in self.endpoint.iter().map(|url| url.trim()).filter(|url| !url.is_empty()) {
+        for url in self.endpoints() {
             let taken = with_bar("read from etcd", async |progress| {
                 let client = EtcdClient::like_etcdctl(url, tls.clone()).await?;
                 take(&client, &store, &reserve, &request, clock::now(), progress).await
@@ -89,6 +107,36 @@ impl Save {
         } else {
             SnapshotError::NoHealthyEndpoint(failures)
         })
+    }
+
+    async fn record(
+        &self,
+        tls: Option<ClientConfig>,
+        store: &Store,
+        space: &DiskReserve,
+        request: &Request,
+        window: Duration,
+    ) -> Result<(), SnapshotError> {
+        let mut clients = Vec::new();
+        for url in self.endpoints() {
+            clients.push(EtcdClient::like_etcdctl(url, tls.clone()).await.map_err(Error::from)?);
+        }
+        let connect = &|| std::future::ready(Ok(clients.clone())).boxed();
+        let notify = &|notice: Notice<'_>| match notice {
+            Notice::Stored(_) => {}
+            _ => errln!("{notice}"),
+        };
+        let (state, clock) = (&State::new(clock::now()), clock::now);
+        let recorder = Recorder { connect, store, space, request, window, clock, state, notify };
+        tokio::select! {
+            Err(error) = recorder.run() => Err(error.into()),
+            never = recorder.take_snapshots() => match never {},
+            () = shutdown_signal() => Ok(()),
+        }
+    }
+
+    fn endpoints(&self) -> impl Iterator<Item = &str> {
+        self.endpoint.iter().map(|url| url.trim()).filter(|url| !url.is_empty())
     }
 
     fn tls(&self) -> Result<Option<ClientConfig>, SnapshotError> {

@@ -3,7 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::{LARGEST_SNAPSHOT, Store, counted, verify_up_to};
+use etcd_operator_backup::history::{self, Catalog};
+use etcd_operator_backup::{FailureReason, LARGEST_SNAPSHOT, Store, counted, verify_up_to};
 
 use super::error::SnapshotError;
 use super::read::{open, with_bar};
@@ -28,7 +29,9 @@ impl Verify {
                 files.push(path.clone());
                 continue;
             }
-            let listing = Store::directory(path)?.list().await?;
+            let store = Store::directory(path)?;
+            let listing = store.list().await?;
+            all_intact &= verify_segments(&store).await?;
             if listing.backups.is_empty() {
                 errln!("{}: no backups found", path.display());
                 all_intact = false;
@@ -52,6 +55,22 @@ impl Verify {
         print(self.format, &rows);
         if all_intact { Ok(()) } else { Err(SnapshotError::VerificationFailed) }
     }
+}
+
+/// Returns whether the changes of a continuous backup are intact.
+async fn verify_segments(store: &Store) -> Result<bool, SnapshotError> {
+    let mut all_intact = true;
+    for segment in Catalog::of(store).await?.segments.into_keys() {
+        match store.get(&segment.name()).await.and_then(|it| history::verify(&segment, &it)) {
+            // One that is missing has just been merged.
+            Err(error) if error.reason() != FailureReason::StoreMissing => {
+                errln!("{error}");
+                all_intact = false;
+            }
+            Ok(()) | Err(_) => {}
+        }
+    }
+    Ok(all_intact)
 }
 
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.

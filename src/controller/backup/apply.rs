@@ -1,7 +1,7 @@
 //! Requests backups and drills from the nodes, and starts uploads.
 
 use etcd_operator_api::backup::{Drill, Run};
-use etcd_operator_api::member::{BackupRequest, DrillRequest};
+use etcd_operator_api::member::{BackupRequest, DrillRequest, RemoteBackup};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdMemberSpec};
 use etcd_operator_backup::Retention;
 use etcd_operator_plan::backup::run::{self, KEEP_ON_NODES, MAX_REQUESTS};
@@ -46,7 +46,8 @@ pub(super) async fn request_backup(
         keep: policy
             .max_backups
             .and_then(|count| u32::try_from(count).ok())
-            .unwrap_or(KEEP_ON_NODES),
+            // A recorder prunes its own snapshots.
+            .unwrap_or(if backup.spec.continuous.is_some() { 0 } else { KEEP_ON_NODES }),
         max_age_seconds: policy.max_age_in_second.unwrap_or(0),
         timeout_seconds: observe::timeout_seconds(backup),
         cluster_uid: cluster.uid().unwrap_or_default(),
@@ -107,7 +108,6 @@ pub(super) async fn start_upload(
     };
     let policy = backup.spec.backup_policy.clone().unwrap_or_default();
     let max_count = policy.max_backups.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
-    let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
     context.uploads.start(Upload {
         dial,
         tls,
@@ -115,19 +115,46 @@ pub(super) async fn start_upload(
         store,
         store_url: bucket.url(),
         request: etcd_operator_backup::Request {
-            backup: backup.name_any(),
             id: run.id.clone(),
-            cluster: backup.spec.cluster_name.clone(),
-            cluster_uid: cluster.uid().unwrap_or_default(),
-            cluster_id: cluster_id.and_then(|id| id.parse().ok()),
-            lineage: member.spec.lineage,
-            timeout: observe::timeout(backup),
-            operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            ..describe(backup, cluster, member.spec.lineage)
         },
         retention: Retention::new(max_count, policy.max_age_in_second.unwrap_or(0)),
         lease: context.lease.clone(),
     });
     Ok(true)
+}
+
+/// What the uploads of an EtcdBackup have in common. A recorder finds its snapshots by it.
+pub(super) fn describe(
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    lineage: i64,
+) -> etcd_operator_backup::Request {
+    let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.as_deref());
+    etcd_operator_backup::Request {
+        backup: backup.name_any(),
+        id: String::new(),
+        cluster: backup.spec.cluster_name.clone(),
+        cluster_uid: cluster.uid().unwrap_or_default(),
+        cluster_id: cluster_id.and_then(|id| id.parse().ok()),
+        lineage,
+        timeout: observe::timeout(backup),
+        operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+    }
+}
+
+/// Signs the backup of a drill if it is in an object store, with the chain that leads to it.
+async fn sign_drill(
+    context: &Context,
+    backup: &EtcdBackup,
+    path: &str,
+) -> Result<Option<RemoteBackup>, StoreError> {
+    let Some(bucket) = backup.spec.bucket() else { return Ok(None) };
+    let mut remote = stores::sign(context, &bucket.clone().at(path)).await?;
+    if backup.spec.continuous.is_some() {
+        remote.chain = stores::sign_chain_to(context, &bucket, path).await?;
+    }
+    Ok(Some(remote))
 }
 
 /// Requests a drill from a node. Returns `false` if the node is running the drill of another
@@ -145,7 +172,7 @@ pub(super) async fn request_drill(
             return Ok(false);
         }
     }
-    let remote = match stores::sign_if_remote(context, backup.spec.bucket(), &drill.path).await {
+    let remote = match sign_drill(context, backup, &drill.path).await {
         Ok(remote) => remote,
         Err(error) => {
             tracing::warn!(reason = %error.reason(), %error, "cannot start the restore test yet");

@@ -5,6 +5,7 @@
 //! cluster from being managed.
 
 mod apply;
+mod continuous;
 mod observe;
 mod reconcile;
 mod status;
@@ -13,7 +14,7 @@ use std::sync::Arc;
 
 use etcd_operator_api::{EtcdBackup, EtcdMember};
 use etcd_operator_client::retry::WatchBackoff;
-use etcd_operator_client::{list, watch_config};
+use etcd_operator_client::{clock, list, watch_config};
 use futures::StreamExt as _;
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
@@ -32,25 +33,38 @@ type Watched = DeserializeGuard<EtcdBackup>;
 pub(crate) async fn serve(context: Arc<Context>) {
     let of_member = |member: DeserializeGuard<EtcdMember>| {
         let namespace = member.namespace().unwrap_or_default();
-        let requests = member.0.into_iter().flat_map(|member| member.spec.backups);
-        requests.map(move |request| ObjectRef::<Watched>::new(&request.name).within(&namespace))
+        let names = member.0.into_iter().flat_map(|member| {
+            let recorded = member.spec.recordings.into_iter().map(|request| request.name);
+            member.spec.backups.into_iter().map(|request| request.name).chain(recorded)
+        });
+        names.map(move |name| ObjectRef::<Watched>::new(&name).within(&namespace))
     };
     let controller = Controller::new(list::guarded(&context.api::<EtcdBackup>()), watch_config());
     context.args.metrics.backups.watch(controller.store());
-    controller
+    let sweep = continuous::sweep(&context, controller.store());
+    let reconciles = controller
         .trigger_backoff(WatchBackoff::default())
         .watches(list::guarded(&context.members()), watch_config(), of_member)
         .reconcile_all_on(context.lease.acquired())
-        .run(dispatch, after_error, context)
-        .for_each(|_| std::future::ready(()))
-        .await;
+        .run(dispatch, after_error, Arc::clone(&context))
+        .for_each(|_| std::future::ready(()));
+    tokio::join!(reconciles, sweep);
 }
 
 async fn dispatch(cached: Arc<Watched>, context: Arc<Context>) -> Result<Action> {
     // During an etcd alarm the Lease is not held either. No status could be written then, and
     // reading a snapshot would block the defragmentation.
     if !context.lease.is_held() || context.is_stopping() {
-        return Ok(Action::await_change());
+        // Each replica records into a bucket.
+        let Some(backup) = cached
+            .0
+            .iter()
+            .find(|backup| continuous::window(backup).is_some() && backup.spec.bucket().is_some())
+        else {
+            return Ok(Action::await_change());
+        };
+        let reports = continuous::sync(&context, backup, clock::now()).await?;
+        return Ok(Action::requeue(reconcile::while_recording(&reports)));
     }
     // The cache may be older than this controller's last write.
     let name = cached.name_any();

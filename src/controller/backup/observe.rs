@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_api::backup::{Copy, Drill, RestoreDrill, Run, StorageType};
+use etcd_operator_api::backup::{Copy, Drill, Recording, RestoreDrill, Run, StorageType};
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::{BackupReport, DrillReport, Role};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember};
@@ -56,6 +56,11 @@ pub(super) fn idle(backup: &EtcdBackup, now: Timestamp) -> schedule::Idle {
         now,
         created: created.unwrap_or(Timestamp::EPOCH),
         policy: crate::schedule::policy(backup),
+        is_needed: backup
+            .spec
+            .continuous
+            .as_ref()
+            .map(|_| status.recordings.iter().any(|it| it.needs_snapshot && !it.is_silent(now))),
         is_suspended: backup.spec.suspend,
         was_rejected: status.reason.parse() == Ok(BackupReason::ScheduleInvalid),
         last_due: status.last_execution_date.as_deref().and_then(Timestamp::parse),
@@ -115,10 +120,12 @@ pub(super) fn sources(
     let source = |member: &EtcdMember| {
         let state = states.iter().find(|state| state.node == member.spec.node_name);
         let request = member.spec.backups.iter().find(|request| request.name == name);
+        let is_recorded_here = backup.spec.continuous.is_some() && backup.spec.bucket().is_none();
+        let is_needed = recording(member, &name).is_some_and(|it| it.needs_snapshot);
         run::Source {
             node: member.node(),
-            is_eligible: state
-                .is_some_and(|state| state.role == MemberRole::Voter && state.healthy),
+            is_eligible: (is_needed || !is_recorded_here)
+                && state.is_some_and(|state| state.role == MemberRole::Voter && state.healthy),
             is_leader: state.is_some_and(|state| state.leader),
             requested: request.map(|request| request.id.clone()),
             report: report(member, &name).map(|report| run::Report {
@@ -131,6 +138,10 @@ pub(super) fn sources(
         member.spec.role == Role::Member && member.metadata.deletion_timestamp.is_none()
     };
     members.iter().filter(is_seated).map(source).collect()
+}
+
+pub(super) fn recording<'a>(member: &'a EtcdMember, backup: &str) -> Option<&'a Recording> {
+    member.status.as_ref()?.recordings.iter().find(|it| it.name == backup)
 }
 
 fn report<'a>(member: &'a EtcdMember, backup: &str) -> Option<&'a BackupReport> {

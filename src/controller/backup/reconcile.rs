@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use etcd_operator_api::EtcdBackup;
-use etcd_operator_api::backup::{Run, StorageType};
+use etcd_operator_api::backup::{Recording, Run, StorageType};
 use etcd_operator_client::clock;
 use etcd_operator_plan::backup::{drill, run, schedule};
 use etcd_operator_types::Timestamp;
+use kube::ResourceExt as _;
 
 use super::status::{Failure, Outcome};
-use super::{apply, observe, status};
+use super::{apply, continuous, observe, status};
 use crate::context::Context;
 use crate::error::{AFTER_ERROR, Result};
 use crate::objects::{clusters, members};
@@ -25,12 +26,27 @@ const WHILE_BLOCKED: Duration = Duration::from_secs(10);
 
 type Requeue = Result<Duration>;
 
-/// Continues the run that is in progress, or starts one that is due. Drills run in between.
 pub(super) async fn reconcile(context: &Context, backup: &EtcdBackup) -> Requeue {
     let now = clock::now();
     if backup.spec.cluster_name.is_empty() {
         return resolve_cluster(context, backup, now).await;
     }
+    let recordings = continuous::sync(context, backup, now).await?;
+    let interval = continuous::window(backup).map_or(RESYNC, |_| while_recording(&recordings));
+    if status::set_recordings(context, backup, recordings).await? {
+        return Ok(AFTER_WRITE);
+    }
+    Ok(reconcile_runs(context, backup, now).await?.min(interval))
+}
+
+/// Neither the members' health nor the controller's own recorders trigger a reconcile.
+pub(super) fn while_recording(copies: &[Recording]) -> Duration {
+    let is_starting = copies.iter().all(|it| it.windows.is_empty() && it.reason.is_empty());
+    Duration::from_secs(if is_starting { 3 } else { 20 })
+}
+
+/// Continues the run that is in progress, or starts one that is due. Drills run in between.
+async fn reconcile_runs(context: &Context, backup: &EtcdBackup, now: Timestamp) -> Requeue {
     if let Some(run) = backup.status.as_ref().and_then(|status| status.run.as_ref()) {
         return match backup.spec.storage_type {
             StorageType::Node => continue_on_nodes(context, backup, run, now).await,
@@ -100,7 +116,7 @@ async fn continue_upload(
 ) -> Requeue {
     let uploads = &context.uploads;
     let result = match uploads.state(&run.id) {
-        // This is polled often, so it reads nothing else.
+        // This is polled often, so it reads nothing more.
         Some(UploadState::InProgress) => return Ok(WHILE_UPLOADING),
         Some(UploadState::Finished(result)) => Some(result),
         None => None,
@@ -110,7 +126,11 @@ async fn continue_upload(
     };
     let members = members::list(context, &backup.spec.cluster_name).await?;
     let outcome = match result {
-        Some(result) => Outcome::of_upload(result),
+        Some(result) => {
+            let recorder = context.recorders.state(&backup.name_any()).filter(|_| result.is_ok());
+            recorder.inspect(|state| state.snapshot_taken());
+            Outcome::of_upload(result)
+        }
         None => match apply::start_upload(context, backup, run, &cluster, &members).await {
             Ok(true) => return Ok(WHILE_UPLOADING),
             Ok(false) if uploads.waited(&run.id) < run::CREDENTIALS_TIMEOUT => {
@@ -131,7 +151,11 @@ async fn finish(
     outcome: Outcome,
     now: Timestamp,
 ) -> Requeue {
-    status::finish_run(context, backup, outcome, observe::copies(backup), now).await?;
+    // Of a continuous backup, only the nodes that need a snapshot are asked.
+    let asked =
+        backup.spec.continuous.as_ref().map(|_| outcome.copies.len() + outcome.failures.len());
+    let copies = asked.unwrap_or(observe::copies(backup));
+    status::finish_run(context, backup, outcome, copies, now).await?;
     Ok(AFTER_WRITE)
 }
 

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
-use etcd_operator_api::backup::{Copy, Drill, Run};
+use etcd_operator_api::backup::{Copy, Drill, Recording, Run};
 use etcd_operator_api::condition::{self, Condition};
 use etcd_operator_api::member::BackupReport;
 use etcd_operator_api::{EtcdBackup, EtcdBackupStatus};
@@ -41,6 +41,8 @@ pub enum BackupReason {
     NoHealthyMember,
     /// An agent did not respond.
     AgentSilent,
+    /// A continuous backup is suspended.
+    Suspended,
 }
 
 /// Any reason in the status, by its origin.
@@ -172,6 +174,17 @@ pub(super) async fn accept_schedule(context: &Context, backup: &EtcdBackup) -> R
         ..current(backup)
     };
     write(context, backup, status).await
+}
+
+/// Returns whether the status has changed.
+pub(super) async fn set_recordings(
+    context: &Context,
+    backup: &EtcdBackup,
+    recordings: Vec<Recording>,
+) -> Result<bool> {
+    let status = current(backup);
+    let has_changed = status.recordings != recordings;
+    write(context, backup, EtcdBackupStatus { recordings, ..status }).await.map(|()| has_changed)
 }
 
 pub(super) async fn start_run(

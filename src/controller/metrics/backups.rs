@@ -4,7 +4,8 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use etcd_operator_api::EtcdBackup;
-use etcd_operator_api::backup::Drill;
+use etcd_operator_api::backup::{Drill, restorable};
+use etcd_operator_client::clock;
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
@@ -22,7 +23,7 @@ struct Gauge {
     value: fn(&EtcdBackup) -> Option<f64>,
 }
 
-const GAUGES: [Gauge; 5] = [
+const GAUGES: [Gauge; 8] = [
     Gauge {
         name: "backup_last_success_timestamp_seconds",
         help: "Start time of the newest verified backup",
@@ -50,6 +51,29 @@ const GAUGES: [Gauge; 5] = [
         value: |backup| {
             Timestamp::parse(drill(backup)?.last_success_date.as_ref()?).map(seconds_of)
         },
+    },
+    Gauge {
+        name: "backup_lag_seconds",
+        help: "Time since the last moment that a continuous backup can restore; 0 while a copy \
+               is being recorded",
+        value: |backup| {
+            let now = clock::now();
+            let end = windows(backup, now)?.last().map_or(created(backup), |(_, until)| *until);
+            Some(now.since(end).as_secs_f64())
+        },
+    },
+    Gauge {
+        name: "backup_gaps",
+        help: "Gaps between the times that a continuous backup can restore from any of its copies",
+        value: |backup| {
+            let gaps = windows(backup, clock::now())?.len().saturating_sub(1);
+            u32::try_from(gaps).ok().map(f64::from)
+        },
+    },
+    Gauge {
+        name: "backup_restorable_since_timestamp_seconds",
+        help: "First moment that a continuous backup can restore",
+        value: |backup| windows(backup, clock::now())?.first().map(|(from, _)| seconds_of(*from)),
     },
 ];
 
@@ -90,6 +114,17 @@ impl Collector for Backups {
     }
 }
 
+fn created(backup: &EtcdBackup) -> Timestamp {
+    let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
+    created.unwrap_or(Timestamp::EPOCH)
+}
+
+/// What can be restored, if the EtcdBackup should be recorded now.
+fn windows(backup: &EtcdBackup, now: Timestamp) -> Option<Vec<(Timestamp, Timestamp)>> {
+    backup.spec.continuous.as_ref().filter(|_| !backup.spec.suspend)?;
+    Some(restorable(backup.status.as_ref().map_or(&[], |status| &status.recordings), now))
+}
+
 fn last_success(backup: &EtcdBackup) -> Option<Timestamp> {
     Timestamp::parse(backup.status.as_ref()?.last_success_date.as_ref()?)
 }
@@ -104,8 +139,7 @@ fn due(backup: &EtcdBackup) -> Option<Timestamp> {
     let scheduled =
         succeeded.and_then(|status| Timestamp::parse(status.last_execution_date.as_ref()?));
     let success = last_success(backup).max(scheduled);
-    let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
-    let created = created.unwrap_or(Timestamp::EPOCH);
+    let created = created(backup);
     match crate::schedule::policy(backup).parse() {
         Ok(schedule) => schedule.first_after(created, success),
         // No backup will ever be taken, so it is overdue.

@@ -66,6 +66,7 @@ pub(super) async fn request_verification(
     let request = RestoreRequest {
         id: active.id.clone(),
         path: active.path.clone(),
+        to: restore.spec.to.clone().unwrap_or_default(),
         commit: false,
         before: cluster.status.as_ref().map(history::for_record).unwrap_or_default(),
         remote,

@@ -1,5 +1,7 @@
 //! Reads what the planner needs to know about an EtcdRestore.
 
+use std::cmp::Reverse;
+use std::slice::from_ref;
 use std::time::Duration;
 
 use etcd_operator_api::backup::Bucket;
@@ -8,6 +10,8 @@ use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::{RestoreReport, RestoreStep};
 use etcd_operator_api::restore::Restore;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
+use etcd_operator_backup::history::{Moment, TimeZone, check_reported};
+use etcd_operator_client::clock;
 use etcd_operator_plan::backup::restore::{self as plan, Identity, Location, PreviousData, Stage};
 use etcd_operator_types::{NodeName, RestorePhase, Timestamp};
 use kube::ResourceExt as _;
@@ -27,17 +31,16 @@ pub(super) async fn restore(context: &Context, name: &str) -> Result<Option<Etcd
 /// Every node can fetch a backup from an object store.
 pub(super) async fn locations_in_store(
     context: &Context,
+    restore: &EtcdRestore,
     bucket: Bucket,
     cluster: &EtcdCluster,
 ) -> Result<Vec<Location>, StoreError> {
-    let backup = stores::find_backup(context, bucket, cluster).await?;
-    // Signing reads the manifest, and so shows that the backup exists.
-    stores::sign(context, &backup).await?;
-    let location = |member: plan::Member| Location { node: member.node, path: backup.url() };
+    let url = stores::find_backup(context, bucket, restore.spec.to.as_deref(), cluster).await?;
+    let location = |member: plan::Member| Location { node: member.node, path: url.clone() };
     Ok(members(cluster).into_iter().map(location).collect())
 }
 
-/// The location that the spec names, or the copies of an EtcdBackup's newest backup.
+/// The location that the spec names, or the copies of an EtcdBackup, the best first.
 pub(super) async fn locations_on_nodes(
     context: &Context,
     restore: &EtcdRestore,
@@ -48,7 +51,19 @@ pub(super) async fn locations_on_nodes(
     }
     let backup = context.api::<EtcdBackup>().get_opt(&spec.backup_name).await;
     let backup = backup.map_err(api_error("reading an EtcdBackup"))?;
-    let copies = backup.and_then(|backup| backup.status).unwrap_or_default().newest.into_iter();
+    let mut status = backup.and_then(|backup| backup.status).unwrap_or_default();
+    if restore.spec.to.is_some() || !status.recordings.is_empty() {
+        let (to, now) = (restore.spec.to.as_deref().unwrap_or_default(), clock::now());
+        let moment = Moment::from_api(to).unwrap_or(Moment::Latest);
+        // If no copy has the moment, an agent says which are nearest.
+        status.recordings.sort_by_key(|copy| {
+            let has_it = check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok();
+            Reverse((has_it, copy.times(now).last().map(|(_, until)| *until)))
+        });
+        let copies = status.recordings.into_iter();
+        return Ok(copies.map(|it| Location { node: NodeName(it.node), path: it.path }).collect());
+    }
+    let copies = status.newest.into_iter();
     Ok(copies.map(|copy| Location { node: NodeName(copy.node), path: copy.taken.path }).collect())
 }
 

@@ -47,10 +47,12 @@ pub(super) async fn reconcile(context: &Context, restore: &EtcdRestore) -> Resul
 /// Finds the backup and a node for it, and records the restore as active.
 async fn start(context: &Context, restore: &EtcdRestore, cluster: &EtcdCluster) -> Result<Status> {
     let locations = match restore.spec.bucket() {
-        Some(bucket) => match observe::locations_in_store(context, bucket, cluster).await {
-            Ok(locations) => locations,
-            Err(error) => return Ok(Status::not_in_store(&error)),
-        },
+        Some(bucket) => {
+            match observe::locations_in_store(context, restore, bucket, cluster).await {
+                Ok(locations) => locations,
+                Err(error) => return Ok(Status::not_in_store(&error)),
+            }
+        }
         None => observe::locations_on_nodes(context, restore).await?,
     };
     let Some(location) = choose(&observe::members(cluster), &locations) else {
@@ -74,7 +76,7 @@ async fn advance(
     };
     let status = match observe::active(restore, cluster, active, &member, clock::now()).decide() {
         Step::Verify => {
-            match stores::sign_if_remote(context, restore.spec.bucket(), &active.path).await {
+            match stores::sign_restore(context, &restore.spec, cluster, &active.path).await {
                 Ok(remote) => {
                     apply::request_verification(context, restore, cluster, active, &member, remote)
                         .await?;

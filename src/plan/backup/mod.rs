@@ -1,5 +1,6 @@
 //! When backups are taken, tested and restored.
 
+pub mod continuous;
 pub mod drill;
 pub mod pre_change;
 pub mod restore;

@@ -16,6 +16,8 @@ use jiff::tz::TimeZone;
 pub(super) const CLOCK_SKEW: Duration = Duration::from_secs(60);
 /// The shortest interval that `@every` accepts.
 const MIN_INTERVAL: Duration = Duration::from_secs(60);
+/// The shortest time between two runs of a continuous backup.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(20);
 /// The delay after a failed run. It doubles with each further failure.
 const BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(3600);
@@ -29,6 +31,8 @@ pub struct Idle {
     pub created: Timestamp,
     /// Its schedule.
     pub policy: Policy,
+    /// For a continuous backup, whether a recorder needs a snapshot. That replaces the schedule.
+    pub is_needed: Option<bool>,
     /// `spec.suspend`.
     pub is_suspended: bool,
     /// Whether the status reports an invalid schedule.
@@ -71,6 +75,15 @@ impl Idle {
     fn due(&self, schedule: &Schedule) -> Due {
         if self.is_suspended {
             return Due::Never;
+        }
+        if let Some(is_needed) = self.is_needed {
+            let pause = self.last_due.filter(|at| *at <= self.now).map(|at| at + SHORTEST_PAUSE);
+            let retry = self.not_before.filter(|at| *at <= self.now + MAX_BACKOFF);
+            return match pause.max(retry) {
+                _ if !is_needed => Due::Never,
+                Some(at) if at > self.now => Due::At(at),
+                _ => Due::Since(self.now),
+            };
         }
         let scheduled = schedule.due(self.created, self.last_due, self.now);
         let Some(failed) = self.last_due.filter(|_| !self.has_succeeded) else { return scheduled };

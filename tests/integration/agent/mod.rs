@@ -40,6 +40,7 @@ fn spec(role: Role) -> EtcdMemberSpec {
         drill: None,
         evicted: None,
         backups: Vec::new(),
+        recordings: Vec::new(),
         evictions: 0,
         node_gone: false,
     }

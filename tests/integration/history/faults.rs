@@ -37,7 +37,7 @@ fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_di
     let (mut cluster, history, mut writes) =
         (Cluster::start(3, &[]), History::new(), Writes::new());
     let first = history.record(&cluster);
-    first.says("took the backup");
+    first.says("took the snapshot");
     let mut states = vec![writes.make(&cluster.members[0], 100)];
     drop(first);
     states.push(writes.make(&cluster.members[0], 100));
@@ -72,7 +72,7 @@ fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
     let member = &cluster.members[0];
     writes.make(member, 10);
     let recording = history.record(&cluster);
-    recording.says("took the backup");
+    recording.says("took the snapshot");
     let before = writes.make(member, 50);
     history.reaches(before.revision, &recording);
     drop(recording);
@@ -81,7 +81,7 @@ fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
 
     let recording = history.record(&cluster);
     recording.says("are not recorded");
-    recording.says("took the backup");
+    recording.says("took the snapshot");
     let [middle, after] = [(); 2].map(|()| {
         let state = writes.make(member, 50);
         history.reaches(state.revision, &recording);
@@ -114,7 +114,7 @@ fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
     let (mut cluster, history, mut writes) =
         (Cluster::start(1, &[]), History::new(), Writes::new());
     let recording = history.record(&cluster);
-    recording.says("took the backup");
+    recording.says("took the snapshot");
     let old = writes.make(&cluster.members[0], 50);
     history.reaches(old.revision, &recording);
     drop(recording);
@@ -139,7 +139,7 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     let mut record_at = |hours| {
         HOURS.store(hours, Relaxed);
         let recording = history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
-        recording.says("took the backup");
+        recording.says("took the snapshot");
         let [state, _] = [(); 2].map(|()| {
             let state = writes.make(&cluster.members[0], 50);
             history.reaches(state.revision, &recording);

@@ -16,7 +16,7 @@ fn random_histories_are_folded(program: PathBuf) {
     let (member, history, mut writes) = (&cluster.members[0], History::new(), Writes::new());
     let mut states = vec![writes.make(member, 300)];
     let recording = history.record(&cluster);
-    recording.says("took the backup");
+    recording.says("took the snapshot");
     for _ in 0..3 {
         let (from, last) = (states[states.len() - 1].revision, writes.make(member, 400));
         let between = from + writes.below((last.revision - from) as u64) as i64;

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use etcd_client::{DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
-use etcd_operator_backup::history::{Catalog, Extracted, Moment, Notice, Recorder, extract};
+use etcd_operator_backup::history::{self, Catalog, Extracted, Moment, Notice, Recorder, extract};
 use etcd_operator_backup::{DiskReserve, Error, NoLimit, SpaceCheck, Store};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_types::Timestamp;
@@ -72,7 +72,8 @@ impl History {
             let request =
                 &etcd_operator_backup::Request { cluster_id: None, ..request("continuous") };
             let recorder = Recorder {
-                members: &members,
+                connect: &|| Box::pin(std::future::ready(Ok(members.clone()))),
+                state: &history::State::new(clock()),
                 store: &store,
                 space: &*space,
                 request,
@@ -82,6 +83,7 @@ impl History {
             };
             tokio::select! {
                 Err(error) = recorder.run() => say(format!("ended: {error}")),
+                _ = recorder.take_snapshots() => {}
                 _ = stopped => {}
             }
         };
@@ -101,20 +103,23 @@ impl History {
     pub fn extract(&self, moment: Moment) -> Result<(Extracted, tempfile::TempDir), Error> {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
-        Ok((runtime().block_on(extract(&self.store(), moment, &TimeZone::UTC, &space))?, dir))
+        let (store, out) = (self.store(), dir.path().join("snapshot.db"));
+        Ok((runtime().block_on(extract(&store, moment, &TimeZone::UTC, &out, &space))?, dir))
     }
 
     /// Starts an etcd of this moment, after checking that it serves what the source did.
     #[track_caller]
     pub fn restore(&self, moment: Moment, expected: &State, program: &Path) -> Cluster {
-        let (snapshot, _dir) = self.extract(moment).unwrap();
+        let (snapshot, dir) = self.extract(moment).unwrap();
         assert_eq!(snapshot.revision, expected.revision);
         let mut cluster = Cluster::new(1, "http", &[]);
         let member = &mut cluster.members[0];
         member.program = PathBuf::from(program);
         let initial = format!("--initial-cluster=m0={}", member.peer);
         let mut etcdutl = Command::new(program.with_file_name("etcdutl"));
-        etcdutl.args(["snapshot", "restore", "--name=m0", &initial]).arg(&snapshot.file);
+        etcdutl
+            .args(["snapshot", "restore", "--name=m0", &initial])
+            .arg(dir.path().join("snapshot.db"));
         etcdutl.args(["--initial-advertise-peer-urls", &member.peer, "--data-dir"]);
         let output = etcdutl.arg(member.root.join("data")).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

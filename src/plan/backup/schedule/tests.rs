@@ -29,6 +29,7 @@ fn failed(not_before: Option<u64>, now: u64) -> Idle {
         now: ms(now),
         created: ms(0),
         policy: Policy::default(),
+        is_needed: None,
         is_suspended: false,
         was_rejected: false,
         last_due: Some(ms(0)),
@@ -172,4 +173,13 @@ fn a_rejection_is_cleared_before_a_run_starts() {
     assert!(matches!(Idle { policy: invalid, ..rejected.clone() }.decide(), Action::Reject(_)));
     assert!(matches!(rejected.decide(), Action::Accept));
     assert!(matches!(failed(None, 5).decide(), Action::Start(Timestamp::EPOCH)));
+}
+
+#[test]
+fn a_continuous_backup_runs_only_when_a_recorder_needs_it_and_not_during_the_backoff() {
+    let decide =
+        |is_needed, now| Idle { is_needed: Some(is_needed), ..failed(Some(60_000), now) }.decide();
+    assert!(matches!(decide(false, 70_000), Action::Wait(None)));
+    assert!(matches!(decide(true, 30_000), Action::Wait(Some(at)) if at == ms(60_000)));
+    assert!(matches!(decide(true, 70_000), Action::Start(_)));
 }

@@ -1,0 +1,127 @@
+//! Records every change of the cluster into a directory on the node, for continuous backups.
+//!
+//! A recorder needs no API. It asks for snapshots in the status, and the controller requests them
+//! like any backup, so that none coincides with a defragmentation.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use etcd_operator_api::backup::{Recording, RecordingRequest};
+use etcd_operator_api::member::BackupReport;
+use etcd_operator_backup::history::{Notice, Recorder, State};
+use etcd_operator_backup::{BackupSpace, DiskReserve, Error, Request, Store};
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use futures::FutureExt as _;
+use tokio::task::AbortHandle;
+
+use crate::context::MemberContext;
+use crate::host::files;
+use crate::problem::Problem;
+
+/// The recorders of one EtcdMember, by the name of their EtcdBackup.
+#[derive(Default)]
+pub(crate) struct Recorders(BTreeMap<String, Running>);
+
+/// A recorder is restarted when this changes.
+#[derive(Clone, PartialEq)]
+struct Config {
+    request: Request,
+    client_url: String,
+    window: Duration,
+}
+
+struct Running {
+    config: Config,
+    state: Arc<State>,
+    task: AbortHandle,
+    /// The ID of the last run whose snapshot the recorder was told of.
+    announced: String,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Recorders {
+    /// Starts and stops recorders, and returns `status.recordings`. `backups` belongs to the same
+    /// status, which therefore never has both a new snapshot and the request for it.
+    pub(crate) fn reconcile(
+        &mut self,
+        context: &MemberContext,
+        backups: &[BackupReport],
+    ) -> Result<Vec<Recording>, Problem> {
+        let requests = context.member.spec.recordings.iter();
+        let wanted = Vec::from_iter(requests.filter_map(|request| config(context, request)));
+        self.0.retain(|_, running| wanted.contains(&running.config));
+        let mut reports = Vec::new();
+        for config in wanted {
+            let name = config.request.backup.clone();
+            let running = match self.0.remove(&name) {
+                Some(running) => running,
+                None => start(context, config)?,
+            };
+            let running = self.0.entry(name.clone()).or_insert(running);
+            let taken = backups.iter().find(|it| it.name == name && it.taken.is_some());
+            if let Some(taken) = taken.filter(|it| it.id != running.announced) {
+                running.announced.clone_from(&taken.id);
+                running.state.snapshot_taken();
+            }
+            reports.push(running.state.report(&last_report(context, name), clock::now()));
+        }
+        Ok(reports)
+    }
+}
+
+fn last_report(context: &MemberContext, name: String) -> Recording {
+    let mut reported = context.reported().flat_map(|status| &status.recordings);
+    reported.find(|it| it.name == name).cloned().unwrap_or_else(|| Recording {
+        node: context.member.spec.node_name.clone(),
+        path: context.node_paths().backups().join(&name).to_string_lossy().into_owned(),
+        name,
+        ..Recording::default()
+    })
+}
+
+fn config(context: &MemberContext, request: &RecordingRequest) -> Option<Config> {
+    let order = &context.active_seat()?.order;
+    Some(Config {
+        request: super::backup::describe(context, order, &request.name, &request.cluster_uid),
+        client_url: order.client_url.clone(),
+        window: Duration::from_secs(request.window_seconds.unsigned_abs()),
+    })
+}
+
+fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
+    let dir = context.paths().backups().join(&config.request.backup);
+    files::make_dir(&dir, 0o700)?;
+    let store = Store::directory(&dir).map_err(|error| Problem::node_files(error.to_string()))?;
+    let space = BackupSpace(DiskReserve::new(dir, context.args().backup_reserve));
+    let state = Arc::new(State::new(clock::now()));
+    let (own, shared, pki) = (config.clone(), Arc::clone(&state), context.paths().pki());
+    let task = context.agent.spawn(async move {
+        let Config { request, client_url, window } = &own;
+        let connect = || {
+            let tls = Tls::read(&pki);
+            async move {
+                let tls =
+                    tls.map_err(|it| Error::Source(format!("no client certificate: {it}")))?;
+                Ok(vec![EtcdClient::new(client_url, &tls).await?])
+            }
+            .boxed()
+        };
+        let notify = |notice: Notice<'_>| match notice {
+            Notice::Stored(_) => {}
+            _ => tracing::info!(backup = request.backup, %notice, "continuous backup"),
+        };
+        let (store, space, state, window) = (&store, &space, &*shared, *window);
+        let (connect, notify, clock) = (&connect, &notify, clock::now);
+        let recorder = Recorder { connect, store, space, request, window, clock, state, notify };
+        let _: Infallible = recorder.run_forever().await;
+    });
+    Ok(Running { config, state, task, announced: String::new() })
+}

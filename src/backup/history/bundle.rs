@@ -1,0 +1,110 @@
+//! The segments of a chain in one object, so that a node can download them from one signed URL.
+//!
+//! It consists of parts that each start with their length: a head in JSON, and the segments as they
+//! are stored.
+
+use std::path::Path;
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::chain::{Chain, Staged};
+use super::fold::FoldError;
+use super::segment::Segment;
+use crate::error::{Error, from_io};
+use crate::plain::Expected;
+use crate::space::DiskReserve;
+use crate::store::Store;
+
+const DIRECTORY: &str = "bundles";
+/// Longer than a restore may take.
+const LIFETIME: Duration = Duration::from_secs(2 * 3600);
+
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Head {
+    revision: i64,
+    db_bytes: u64,
+    db_sha256: String,
+    segments: Vec<String>,
+}
+
+impl Chain {
+    /// Stores its bundle, and returns the name of that object.
+    ///
+    /// # Errors
+    /// When the store fails, or a segment has been merged since it was listed.
+    pub async fn bundle(&self, store: &Store, now: Timestamp) -> Result<String, Error> {
+        let Expected { db_bytes, db_sha256 } = self.snapshot.manifest.clone().into();
+        let segments = self.segments.iter().map(Segment::name).collect();
+        let head = Head { revision: self.revision, db_bytes, db_sha256, segments };
+        let name = format!("{DIRECTORY}/{}", now.as_millis());
+        let failed = |error| from_io("cannot store the changes for the node", &error);
+        let mut out = store.object_writer(&name);
+        let written = async {
+            let mut part = serde_json::to_vec(&head).map_err(|it| failed(it.into()))?.into();
+            let mut rest = head.segments.iter();
+            loop {
+                let bytes: &bytes::Bytes = &part;
+                out.write_u64(bytes.len() as u64).await.map_err(failed)?;
+                out.write_all(bytes).await.map_err(failed)?;
+                let Some(next) = rest.next() else { return Ok::<(), Error>(()) };
+                part = store.get(next).await?;
+            }
+        };
+        if let Err(error) = written.await {
+            let _ = out.abort().await;
+            return Err(error);
+        }
+        out.shutdown().await.map_err(failed)?;
+        Ok(name)
+    }
+}
+
+impl Staged {
+    /// Like [`Chain::stage`], from a bundle and from the snapshot, which is opened after it.
+    ///
+    /// # Errors
+    /// When either is damaged or cannot be read, or space runs out.
+    pub async fn download<S: AsyncRead + Send + Unpin>(
+        mut bundle: impl AsyncRead + Send + Unpin,
+        snapshot: impl Future<Output = Result<S, Error>>,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Self, FoldError> {
+        let invalid = || Error::Damaged("the bundle of the changes is invalid".into());
+        let Head { revision, db_bytes, db_sha256, segments } =
+            serde_json::from_slice(&part(&mut bundle).await?).map_err(|_| invalid())?;
+        let mut staged = Self::new(out, revision, space)?;
+        for name in segments {
+            let segment = Segment::parse(&name).ok_or_else(invalid)?;
+            staged.add(segment, &part(&mut bundle).await?).await?;
+        }
+        staged.unpack(snapshot.await?, Expected { db_bytes, db_sha256 }).await?;
+        Ok(staged)
+    }
+}
+
+async fn part(bundle: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
+    let read = async {
+        let (length, mut bytes) = (bundle.read_u64().await?, Vec::new());
+        match (&mut *bundle).take(length).read_to_end(&mut bytes).await? as u64 == length {
+            true => Ok(bytes),
+            false => Err(std::io::ErrorKind::UnexpectedEof.into()),
+        }
+    };
+    read.await.map_err(|error| from_io("cannot download the changes", &error))
+}
+
+/// Removes the bundles that no node reads any more.
+pub(super) async fn prune(store: &Store, now: Timestamp) -> Result<(), Error> {
+    for (name, _) in store.objects_in(DIRECTORY).await? {
+        let stored = name.rsplit('/').next().and_then(|millis| millis.parse().ok());
+        if stored.is_some_and(|at| now.since(Timestamp::from_millis(at)) > LIFETIME) {
+            store.delete(&name).await?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,173 @@
+//! A snapshot and the segments that lead from it to one revision.
+
+use std::fs::{DirBuilder, File};
+use std::io;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::path::{Path, PathBuf};
+
+use tokio::io::AsyncRead;
+
+use super::fold::{Fold, FoldError};
+use super::segment::Segment;
+use crate::error::Error;
+use crate::plain::{Expected, UnpackError, unpack};
+use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
+use crate::store::{Backup, Store};
+
+/// A chain in a store.
+#[derive(Clone, Debug)]
+pub struct Chain {
+    /// Where it starts.
+    pub snapshot: Backup,
+    /// The segments after that, in order.
+    pub segments: Vec<Segment>,
+    /// Where it ends.
+    pub revision: i64,
+}
+
+/// A chain in local files. They are removed when this is dropped.
+pub struct Staged {
+    space: DiskReserve,
+    segments: Vec<(Segment, PathBuf)>,
+    revision: i64,
+}
+
+/// A plain snapshot of one revision.
+#[derive(Clone, Debug)]
+pub struct Extracted {
+    /// Its revision.
+    pub revision: i64,
+    /// Its size in bytes.
+    pub db_bytes: u64,
+    /// The SHA-256 of the database, in hex.
+    pub db_sha256: String,
+    /// Why newer snapshots could not be used.
+    pub skipped: Vec<String>,
+}
+
+impl Chain {
+    /// Copies it into the directory that has the name of `out` with the extension `part`.
+    ///
+    /// # Errors
+    /// When the snapshot is damaged, the store fails, that directory exists, or space runs out.
+    pub async fn stage(
+        &self,
+        store: &Store,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Staged, FoldError> {
+        let mut staged = Staged::new(out, self.revision, space)?;
+        // A recorder may merge the segments soon, so they come first.
+        for segment in &self.segments {
+            staged.add(segment.clone(), &store.get(&segment.name()).await?).await?;
+        }
+        let stored = store.read(&self.snapshot.name).await?;
+        staged.unpack(stored, self.snapshot.manifest.clone().into()).await?;
+        Ok(staged)
+    }
+}
+
+impl Staged {
+    pub(super) fn new(out: &Path, revision: i64, space: &DiskReserve) -> Result<Self, Error> {
+        let dir = out.with_extension("part");
+        DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
+            Error::Config(match error.kind() {
+                io::ErrorKind::AlreadyExists => UnpackError::PartialExists(dir.clone()).to_string(),
+                _ => format!("cannot create {}: {error}", dir.display()),
+            })
+        })?;
+        Ok(Self { space: DiskReserve { dir, ..space.clone() }, segments: Vec::new(), revision })
+    }
+
+    fn base(&self) -> PathBuf {
+        self.space.dir.join("base.db")
+    }
+
+    fn fold<'a>(&'a self, base: &'a Path) -> Fold<'a> {
+        Fold { base, segments: &self.segments, revision: self.revision }
+    }
+
+    pub(super) async fn add(&mut self, segment: Segment, bytes: &[u8]) -> Result<(), FoldError> {
+        let file = self.space.dir.join(self.segments.len().to_string());
+        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
+        tokio::fs::write(&file, bytes).await?;
+        self.segments.push((segment, file));
+        Ok(())
+    }
+
+    pub(super) async fn unpack(
+        &self,
+        stored: impl AsyncRead + Send + Unpin,
+        expected: Expected,
+    ) -> Result<(), FoldError> {
+        let mut out = tokio::fs::File::create(self.base()).await?;
+        match unpack(stored, "", Some(expected), &mut out, &self.space).await {
+            Ok(_) => Ok(()),
+            Err(UnpackError::Snapshot { source: Error::Damaged(why), .. }) => {
+                Err(FoldError::Base(format!("is damaged: {why}")))
+            }
+            Err(UnpackError::Mismatch(_)) => {
+                Err(FoldError::Base("does not match its manifest".into()))
+            }
+            Err(UnpackError::Snapshot { source, .. }) => Err(source.into()),
+            Err(other) => Err(Error::NoSpace(SpaceError::other(other)).into()),
+        }
+    }
+
+    /// Writes the snapshot of its revision. `out` appears only once it is complete and durable.
+    ///
+    /// # Errors
+    /// When the snapshot or a segment is damaged, or space runs out.
+    pub async fn write(self, out: &Path) -> Result<Extracted, FoldError> {
+        // If this future is dropped, the thread finishes, and removes its file with the directory.
+        let (staged, (db_bytes, db_sha256)) = blocking(move || {
+            let mut options = File::options();
+            options.read(true).write(true).create_new(true).mode(0o600);
+            let file = options.open(self.space.dir.join("out.db"))?;
+            let written = self.fold(&self.base()).write(file.try_clone()?, &self.space)?;
+            file.sync_all()?;
+            Ok((self, written))
+        })
+        .await?;
+        std::fs::rename(staged.space.dir.join("out.db"), out)?;
+        File::open(staged.space.dir.join(".."))?.sync_all()?;
+        Ok(Extracted { revision: staged.revision, db_bytes, db_sha256, skipped: Vec::new() })
+    }
+
+    /// Checks that a later plain snapshot had the same keys, values and versions at its revision.
+    /// Returns that revision, or `None` if that snapshot was compacted beyond it.
+    ///
+    /// # Errors
+    /// When they differ, or the chain is damaged.
+    pub async fn compare(self, later: &Path) -> Result<Option<i64>, FoldError> {
+        let later = later.to_owned();
+        blocking(move || {
+            let other = Fold { base: &later, segments: &[], revision: self.revision };
+            if other.compacted()? > self.revision {
+                return Ok(None);
+            }
+            let (folded, stored) = (self.fold(&self.base()).digests()?, other.digests()?);
+            let same = folded.iter().zip(&stored).take_while(|(a, b)| a == b).count();
+            match [folded.get(same), stored.get(same)].into_iter().flatten().min() {
+                None => Ok(Some(self.revision)),
+                Some((revision, _)) => Err(FoldError::Base(format!(
+                    "and the changes after it differ from the next snapshot, in a key that was \
+                     written at revision {revision}"
+                ))),
+            }
+        })
+        .await
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.space.dir);
+    }
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, FoldError> + Send + 'static,
+) -> Result<T, FoldError> {
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+}

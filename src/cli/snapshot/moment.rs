@@ -1,0 +1,58 @@
+//! The flag `--to`, and the snapshot of a moment of a directory.
+
+use std::path::Path;
+
+use clap::Args;
+use etcd_operator_backup::history::{Catalog, Extracted, Moment, extract, local_zone};
+use etcd_operator_backup::{DiskReserve, Error, Store};
+use etcd_operator_client::clock;
+
+use crate::output::errln;
+
+#[derive(Args)]
+pub(crate) struct To {
+    /// The moment of a continuous backup: a revision, a local time such as 10:40 or "2026-12-27
+    /// 10:40", an RFC 3339 time, or an age such as 15m. Default: the last one.
+    #[arg(long, value_name = "MOMENT", value_parser = parse_moment)]
+    pub(crate) to: Option<Moment>,
+}
+
+pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
+    Moment::parse(text, clock::now(), &local_zone())
+}
+
+impl To {
+    /// Whether `source` is a directory, which has moments.
+    pub(crate) fn applies_to(&self, source: &Path) -> Result<bool, Error> {
+        if source.is_dir() || self.to.is_none() {
+            return Ok(source.is_dir());
+        }
+        let source = source.display();
+        Err(Error::Config(format!("--to: {source} is not the directory of a continuous backup")))
+    }
+
+    fn moment(&self) -> Moment {
+        self.to.unwrap_or(Moment::Latest)
+    }
+
+    /// Names the moment, or fails if the directory does not have it.
+    pub(crate) async fn describe(&self, dir: &Path) -> Result<String, Error> {
+        let zone = local_zone();
+        let window = Catalog::of(&Store::directory(dir)?).await?.window_of(self.moment(), &zone)?;
+        Ok(self.to.unwrap_or(Moment::Time(window.until)).describe(&zone))
+    }
+
+    pub(crate) async fn extract(
+        &self,
+        dir: &Path,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Extracted, Error> {
+        let moment = self.describe(dir).await?;
+        let store = Store::directory(dir)?;
+        let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
+        extracted.skipped.iter().for_each(|why| errln!("used an older snapshot, because {why}"));
+        errln!("extracted {moment}; the snapshot has revision {}", extracted.revision);
+        Ok(extracted)
+    }
+}

@@ -1,0 +1,170 @@
+//! Keeps the recorders of a continuous backup running, and collects their reports.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use etcd_operator_api::backup::{Recording, RecordingRequest, StorageType};
+use etcd_operator_api::cluster::{MemberRole, MemberState};
+use etcd_operator_api::member::Role;
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdMemberSpec};
+use etcd_operator_client::clock;
+use etcd_operator_plan::backup::continuous::{self as plan, Voter};
+use etcd_operator_types::{NodeName, Timestamp};
+use kube::ResourceExt as _;
+use kube::runtime::reflector::Store;
+
+use super::status::{BackupReason, Failure};
+use super::{Watched, apply, observe};
+use crate::context::Context;
+use crate::error::Result;
+use crate::objects::{MemberExt as _, clusters, list_readable, members};
+use crate::recorders::Config;
+use crate::stores::{self, StoreError};
+
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The window, if the EtcdBackup should be recorded now.
+pub(super) fn window(backup: &EtcdBackup) -> Option<i64> {
+    let continuous = backup.spec.continuous.as_ref().filter(|_| !backup.spec.suspend)?;
+    Some(continuous.window_in_second)
+}
+
+/// Starts the recorders, and returns the next `status.recordings`.
+pub(super) async fn sync(
+    context: &Context,
+    backup: &EtcdBackup,
+    now: Timestamp,
+) -> Result<Vec<Recording>> {
+    let reported = backup.status.as_ref().map_or(&[][..], |status| &status.recordings);
+    // What was recorded can still be restored.
+    let stopped = |reason: BackupReason, message: &str| {
+        let (reason, message) = (reason.to_string(), message.to_owned());
+        let stop = |it: &Recording| Recording {
+            reason: reason.clone(),
+            message: message.clone(),
+            ..it.clone()
+        };
+        Ok(reported.iter().map(stop).collect())
+    };
+    let Some(seconds) = window(backup) else {
+        return match backup.spec.continuous {
+            Some(_) => stopped(BackupReason::Suspended, "spec.suspend is true"),
+            None => Ok(Vec::new()),
+        };
+    };
+    let Some(cluster) = clusters::find(context, &backup.spec.cluster_name).await? else {
+        return stopped(BackupReason::ClusterNotFound, &Failure::no_cluster(backup).to_string());
+    };
+    let members = members::list(context, &backup.spec.cluster_name).await?;
+    let (name, cluster_uid) = (backup.name_any(), cluster.uid().unwrap_or_default());
+    let Some(bucket) = backup.spec.bucket() else {
+        let request = RecordingRequest { name, window_seconds: seconds, cluster_uid };
+        return on_nodes(context, backup, &cluster, &members, &request, now).await;
+    };
+    let last = reported.iter().find(|it| it.path == bucket.url()).cloned();
+    let last = last.unwrap_or(Recording { name, path: bucket.url(), ..Recording::default() });
+    let started = in_bucket(context, backup, &cluster, &members, seconds).await;
+    Ok(vec![match (context.recorders.state(&last.name), started) {
+        // A running recorder outlasts a Secret that cannot be read.
+        (Some(state), _) => state.report(&last, now),
+        (None, Err(error)) => {
+            Recording { reason: error.reason().to_string(), message: error.to_string(), ..last }
+        }
+        (None, Ok(())) => last,
+    }])
+}
+
+async fn on_nodes(
+    context: &Context,
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+    request: &RecordingRequest,
+    now: Timestamp,
+) -> Result<Vec<Recording>> {
+    let voter = |state: &MemberState| {
+        let member = observe::member_on(members, &NodeName::from(&state.node))?;
+        let since = Timestamp::parse(&state.last_transition_time).unwrap_or(now);
+        (state.role == MemberRole::Voter).then(|| Voter {
+            node: member.node(),
+            is_recording: member.spec.recordings.iter().any(|it| it.name == request.name),
+            unhealthy_for: (!state.healthy).then(|| now.since(since)),
+            is_leader: state.leader,
+        })
+    };
+    let states = cluster.status.iter().flat_map(|status| &status.member_states);
+    let voters = Vec::from_iter(states.filter_map(voter));
+    let chosen = plan::recorders(&voters, observe::copies(backup));
+    let mut reports = Vec::new();
+    for member in members {
+        let has_request = member.spec.recordings.iter().any(|it| it.name == request.name);
+        // A status without voters says nothing about the nodes.
+        let is_chosen = member.spec.role == Role::Member
+            && (chosen.contains(&member.node()) || (voters.is_empty() && has_request));
+        let edit = |spec: &mut EtcdMemberSpec| {
+            spec.recordings.retain(|other| other.name != request.name);
+            spec.recordings.extend(is_chosen.then(|| request.clone()));
+            spec.recordings.sort_by(|a, b| a.name.cmp(&b.name));
+        };
+        members::change(context, member, edit).await?;
+        reports.extend(observe::recording(member, &request.name).filter(|_| is_chosen).cloned());
+    }
+    Ok(reports)
+}
+
+/// Does nothing until the cluster's ID and its credentials are known.
+async fn in_bucket(
+    context: &Context,
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    members: &[EtcdMember],
+    seconds: i64,
+) -> Result<(), StoreError> {
+    let (name, generation) = (backup.name_any(), backup.metadata.generation);
+    let bucket =
+        stores::configure(context, &backup.spec.bucket().ok_or(StoreError::NoBucket)?).await;
+    let bucket = bucket.inspect_err(|_| {
+        context.recorders.retain(|it| it.request.backup != name || it.generation == generation);
+    })?;
+    let seated = Vec::from_iter(members.iter().filter(|it| it.spec.role == Role::Member));
+    let lineage = seated.iter().map(|member| member.spec.lineage).max().unwrap_or_default();
+    let request = apply::describe(backup, cluster, lineage);
+    let state = context.state(&backup.spec.cluster_name);
+    let tls = state.lock().await.connections.credentials().map(|it| it.tls.clone());
+    let Some(tls) = tls.filter(|_| request.cluster_id.is_some()) else { return Ok(()) };
+    let endpoints = seated.iter().filter_map(|it| Some(it.order()?.client_url.clone())).collect();
+    let window = Duration::from_secs(seconds.unsigned_abs());
+    Ok(context.recorders.ensure(Config { generation, bucket, endpoints, tls, request, window })?)
+}
+
+/// Stops the recorders that no EtcdBackup asks for. One that is deleted is not reconciled.
+pub(super) async fn sweep(context: &Context, backups: Store<Watched>) {
+    let _ = backups.wait_until_ready().await;
+    let mut swept = None;
+    loop {
+        clock::sleep(SWEEP_INTERVAL).await;
+        let names = |on_nodes: bool| {
+            let is_here = |it: &EtcdBackup| (it.spec.storage_type == StorageType::Node) == on_nodes;
+            let all = backups.state().into_iter();
+            let wanted = all.filter(|it| it.0.iter().all(|it| window(it).is_some() && is_here(it)));
+            BTreeSet::from_iter(wanted.map(|backup| backup.name_any()))
+        };
+        let (in_buckets, on_nodes) = (names(false), (context.lease.term(), names(true)));
+        context.recorders.retain(|config| in_buckets.contains(&config.request.backup));
+        if context.lease.is_held() && swept.as_ref() != Some(&on_nodes) {
+            match withdraw_others(context, &on_nodes.1).await {
+                Ok(()) => swept = Some(on_nodes),
+                Err(error) => tracing::debug!(%error, "failed to stop recorders; retrying"),
+            }
+        }
+    }
+}
+
+async fn withdraw_others(context: &Context, wanted: &BTreeSet<String>) -> Result<()> {
+    for member in list_readable(&context.members(), "listing EtcdMembers").await? {
+        let edit =
+            |spec: &mut EtcdMemberSpec| spec.recordings.retain(|it| wanted.contains(&it.name));
+        members::change(context, &member, edit).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,89 @@
+//! Continuous backups into object stores. The controller records them, because agents read no
+//! Secrets.
+//!
+//! Each replica does, so that neither a failover nor an upgrade interrupts the recording. A revision
+//! is the same for both, and so their segments may overlap.
+
+use std::collections::HashMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use etcd_operator_backup::history::{Notice, Recorder, State};
+use etcd_operator_backup::{Bucket, Error, NoLimit, Request};
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use futures::FutureExt as _;
+use futures::future::try_join_all;
+use tokio::task::JoinHandle;
+
+/// The recorders of this process, by the name of their EtcdBackup. Dropping this stops them.
+#[derive(Default)]
+pub(crate) struct Recorders(Mutex<HashMap<String, Running>>);
+
+/// A recorder is restarted when this changes.
+#[derive(Clone, PartialEq)]
+pub(crate) struct Config {
+    /// The `metadata.generation` of the EtcdBackup.
+    pub(crate) generation: Option<i64>,
+    pub(crate) bucket: Bucket,
+    pub(crate) endpoints: Vec<String>,
+    pub(crate) tls: Tls,
+    pub(crate) request: Request,
+    pub(crate) window: Duration,
+}
+
+struct Running {
+    config: Config,
+    state: Arc<State>,
+    task: JoinHandle<Infallible>,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Recorders {
+    fn all(&self) -> MutexGuard<'_, HashMap<String, Running>> {
+        // No update under this lock can be left half done.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn state(&self, backup: &str) -> Option<Arc<State>> {
+        self.all().get(backup).map(|running| Arc::clone(&running.state))
+    }
+
+    pub(crate) fn retain(&self, is_wanted: impl Fn(&Config) -> bool) {
+        self.all().retain(|_, running| is_wanted(&running.config));
+    }
+
+    /// Starts a recorder, unless it runs with this configuration.
+    pub(crate) fn ensure(&self, config: Config) -> Result<(), Error> {
+        let (mut all, name) = (self.all(), config.request.backup.clone());
+        if all.get(&name).is_some_and(|running| running.config == config) {
+            return Ok(());
+        }
+        let (store, state) = (config.bucket.store()?, Arc::new(State::new(clock::now())));
+        let (own, shared) = (config.clone(), Arc::clone(&state));
+        let task = tokio::spawn(async move {
+            let Config { endpoints, tls, request, window, .. } = &own;
+            let connect = || {
+                let clients = endpoints.iter().map(|url| EtcdClient::new(url, tls));
+                try_join_all(Vec::from_iter(clients)).map(|clients| Ok(clients?)).boxed()
+            };
+            let notify = |notice: Notice<'_>| match notice {
+                Notice::Stored(_) => {}
+                _ => tracing::info!(backup = request.backup, %notice, "continuous backup"),
+            };
+            let (store, space, state, window) = (&store, &NoLimit, &*shared, *window);
+            let (connect, notify, clock) = (&connect, &notify, clock::now);
+            let recorder =
+                Recorder { connect, store, space, request, window, clock, state, notify };
+            recorder.run_forever().await
+        });
+        all.insert(name, Running { config, state, task });
+        Ok(())
+    }
+}

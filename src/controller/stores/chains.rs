@@ -1,0 +1,66 @@
+//! Gives a node access to a continuous backup in an object store.
+
+use etcd_operator_api::backup::Bucket;
+use etcd_operator_api::member::{RemoteBackup, RemoteChain};
+use etcd_operator_backup::history::{Catalog, Chain, Moment, TimeZone, despite_merges};
+use etcd_operator_backup::{Error, Store};
+use etcd_operator_client::clock;
+
+use super::{SIGNED_FOR, StoreError, configure, open, sign};
+use crate::context::Context;
+
+/// What a prefix holds of the EtcdCluster with this UID. Others may share it.
+pub(super) async fn catalog(store: &Store, uid: &str) -> Result<Catalog, Error> {
+    Ok(Catalog::of(store).await?.only(|manifest| manifest.cluster_uid == uid))
+}
+
+/// Signs what a node needs to restore a moment.
+pub(crate) async fn sign_moment(
+    context: &Context,
+    prefix: &Bucket,
+    uid: &str,
+    to: &str,
+) -> Result<RemoteBackup, StoreError> {
+    let (store, moment) = (&open(context, prefix).await?, Moment::from_api(to)?);
+    let (chain, bundle) = despite_merges(|| async move {
+        let chains = catalog(store, uid).await?.chains(store, moment, &TimeZone::UTC).await?;
+        let none = || Error::Config("no snapshot leads to that moment".into());
+        let chain = chains.into_iter().next().ok_or_else(none)?;
+        chain.bundle(store, clock::now()).await.map(|bundle| (chain, bundle))
+    })
+    .await?;
+    let (snapshot, chain) = sign_chain(context, prefix, &chain, &bundle).await?;
+    // An agent that knows no chains must fail, and not restore the snapshot alone.
+    Ok(RemoteBackup { url: chain.changes.clone(), chain: Some(chain), ..snapshot })
+}
+
+/// Signs the chain from the previous snapshot to the one at `url`, unless there is a gap.
+pub(crate) async fn sign_chain_to(
+    context: &Context,
+    prefix: &Bucket,
+    url: &str,
+) -> Result<Option<RemoteChain>, StoreError> {
+    let store = &open(context, prefix).await?;
+    let found = despite_merges(|| async move {
+        let catalog = Catalog::of(store).await?;
+        let later = catalog.backups.iter().find(|it| url.ends_with(&it.name.data()));
+        let Some(chain) = later.and_then(|it| catalog.chain_to(&it.manifest)) else {
+            return Ok(None);
+        };
+        chain.bundle(store, clock::now()).await.map(|bundle| Some((chain, bundle)))
+    });
+    let Some((chain, bundle)) = found.await? else { return Ok(None) };
+    Ok(Some(sign_chain(context, prefix, &chain, &bundle).await?.1))
+}
+
+async fn sign_chain(
+    context: &Context,
+    prefix: &Bucket,
+    chain: &Chain,
+    bundle: &str,
+) -> Result<(RemoteBackup, RemoteChain), StoreError> {
+    let object = |name: &str| prefix.clone().at(&format!("{}/{name}", prefix.url()));
+    let snapshot = sign(context, &object(&chain.snapshot.name.data())).await?;
+    let changes = configure(context, &object(bundle)).await?.signed_url(SIGNED_FOR).await?;
+    Ok((snapshot.clone(), RemoteChain { snapshot: snapshot.url, changes }))
+}

@@ -1,0 +1,63 @@
+//! Which nodes record a continuous backup.
+
+use std::time::Duration;
+
+use etcd_operator_types::NodeName;
+
+/// Another node starts with an empty window, so a recorder is not replaced for a reboot.
+const LOST_AFTER: Duration = Duration::from_secs(600);
+
+/// A node whose member is a voter.
+#[derive(Clone, Debug)]
+pub struct Voter {
+    /// Its name.
+    pub node: NodeName,
+    /// Whether it records already.
+    pub is_recording: bool,
+    /// For how long its member has been unhealthy, if it is.
+    pub unhealthy_for: Option<Duration>,
+    /// Whether its member is the leader.
+    pub is_leader: bool,
+}
+
+/// The nodes that should record. Those that do stay, unless they are lost and there is another.
+#[must_use]
+pub fn recorders(voters: &[Voter], copies: usize) -> Vec<NodeName> {
+    let rank = |voter: &Voter| match (voter.is_recording, voter.unhealthy_for) {
+        (true, time) if time.is_none_or(|time| time < LOST_AFTER) => Some(0),
+        (false, None) => Some(1),
+        (true, _) => Some(2),
+        (false, Some(_)) => None,
+    };
+    let ranked = voters.iter().filter_map(|it| Some((rank(it)?, it.is_leader, &it.node)));
+    let mut ranked = Vec::from_iter(ranked);
+    ranked.sort();
+    ranked.into_iter().take(copies).map(|(.., node)| node.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// cp1 leads. Each voter is whether it records, and for how many seconds it has been unhealthy.
+    fn chosen(voters: &[(bool, Option<u64>)]) -> String {
+        let voter = |(number, &(is_recording, seconds)): (u8, &(bool, Option<u64>))| Voter {
+            node: NodeName(format!("cp{number}")),
+            is_recording,
+            unhealthy_for: seconds.map(Duration::from_secs),
+            is_leader: number == 1,
+        };
+        let mut nodes = recorders(&Vec::from_iter((1..).zip(voters).map(voter)), 2);
+        nodes.sort();
+        Vec::from_iter(nodes.into_iter().map(|node| node.0)).join(" ")
+    }
+
+    #[test]
+    fn followers_start_and_a_recorder_stays_until_it_is_lost_and_can_be_replaced() {
+        assert_eq!(chosen(&[(false, None); 3]), "cp2 cp3");
+        assert_eq!(chosen(&[(false, None), (false, Some(1))]), "cp1");
+        assert_eq!(chosen(&[(true, None), (true, Some(599)), (false, None)]), "cp1 cp2");
+        assert_eq!(chosen(&[(true, None), (true, Some(600)), (false, None)]), "cp1 cp3");
+        assert_eq!(chosen(&[(true, None), (true, Some(600))]), "cp1 cp2");
+    }
+}
