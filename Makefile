@@ -104,7 +104,7 @@ bench-relay: packages ## Latency, throughput, memory and CPU of a release build 
 mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
 	@tests/mutants.sh $(FILTER)
 
-fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, schedule, member or relay
+fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backup, segment, schedule, member or relay
 	@tests/packages.sh g++
 	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
 

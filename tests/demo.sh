@@ -105,6 +105,24 @@ install_and_pivot() {
     show kubectl etcd status
 }
 
+open_shop() {
+    kubectl create namespace shop
+    kubectl -n shop create secret generic password --from-literal=password=example
+    kubectl -n shop create deployment web --image="$image" -- /etcd-operator guard
+    kubectl -n shop expose deployment web --port=80 --type=NodePort
+    timeout 120 bash -c 'until kubectl etcd backups | grep "to now"; do sleep 1; done'
+}
+
+undelete() {
+    echo
+    step "Creating the namespace shop" open_shop
+    show kubectl etcd backups
+    show kubectl -n shop get services
+    show kubectl delete namespace shop
+    show kubectl etcd undelete namespace/shop --yes
+    show kubectl -n shop get services,deployments,secrets
+}
+
 adopt_and_release() {
     step "Running kubeadm init and join on ${BED_NODES:-3} nodes" start_bed --kubeadm
     # The nodes share this machine's disk, which may be almost full.
@@ -113,6 +131,7 @@ adopt_and_release() {
     [ "${BED_NODES:-3}" -lt 3 ] || cut_leader
     step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
     show kubectl etcd status
+    undelete
     show etcd-operator release
 }
 

@@ -7,7 +7,7 @@ cd "$(dirname "$0")/.."
 seconds=${1:-60}
 shift || true
 targets=("$@")
-[ "${#targets[@]}" != 0 ] || targets=(log db backup schedule member relay)
+[ "${#targets[@]}" != 0 ] || targets=(log db backup segment schedule member relay)
 etcd_bin=$(tests/tools.sh etcd)
 dir=$(mktemp -d)
 # Files are written for each input.
@@ -45,6 +45,8 @@ seed db etcd < "$dir/data/member/snap/db"
 { printf '\3'; head -c 4096 "$dir/snapshot.db"; } | seed backup sealed
 name=20261218T040506Z-run-1
 { printf '\0%s\n' "$name.json"; printf '{"format": 1, "object": "%s"}' "$name.db.zst"; } | seed backup manifest
+# Revisions 8 and 9, each with one event.
+printf '\0\0\0\6\x08\x08\x1a\2\x08\1\0\0\0\6\x08\x09\x1a\2\x08\1' | seed segment two
 printf '0 3 * * *\nEurope/Berlin' | seed schedule nightly
 printf '@weekly' | seed schedule weekly
 printf '*/5 1-3,7 L * MON#1' | seed schedule odd

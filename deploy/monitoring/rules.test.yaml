@@ -19,6 +19,8 @@ tests:
       - {series: 'etcd_operator_member_db_quota_bytes{cluster="kube-etcd",etcd_cluster="kube-etcd",member="cp1-1",node="cp1",instance="a"}', values: '8589934592x240'}
       - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd",node="cp1",usage="peer",instance="a"}', values: '31536000x240'}
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '8000x240'}
+      - {series: 'etcd_operator_backup_lag_seconds{backup="default",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0x240'}
+      - {series: 'etcd_operator_backup_gaps{backup="default",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0+30x240'}
       - {series: 'etcd_operator_steps_total{cluster="kube-etcd",etcd_cluster="kube-etcd",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+1x40 40x200'}
@@ -41,6 +43,8 @@ tests:
       - {alertname: EtcdDatabaseFragmented, eval_time: 110m}
       - {alertname: EtcdCertificateExpires, eval_time: 110m}
       - {alertname: EtcdBackupOverdue, eval_time: 110m}
+      - {alertname: EtcdBackupLags, eval_time: 110m}
+      - {alertname: EtcdBackupHasGap, eval_time: 110m}
       - {alertname: EtcdBackupNotRestorable, eval_time: 110m}
       - {alertname: EtcdNodeProblem, eval_time: 110m}
       - {alertname: EtcdRolloutPending, eval_time: 110m}
@@ -79,6 +83,8 @@ tests:
       - {series: 'etcd_operator_alarm{cluster="c",etcd_cluster="c",alarm="NOSPACE",instance="b"}', values: '1x240'}
       - {series: 'etcd_operator_certificate_expiry_timestamp_seconds{cluster="c",etcd_cluster="c",node="cp1",usage="peer",instance="a"}', values: '2599200x240'}
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '600x240'}
+      - {series: 'etcd_operator_backup_lag_seconds{backup="default",cluster="c",etcd_cluster="c",instance="a"}', values: '600x240'}
+      - {series: 'etcd_operator_backup_gaps{backup="default",cluster="c",etcd_cluster="c",instance="a"}', values: '0x180 1x60'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '600x240'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '0x240'}
@@ -122,6 +128,12 @@ tests:
       - alertname: EtcdBackupOverdue
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, backup: nightly, etcd_cluster: c}, exp_annotations: {summary: "c: backup nightly is 1h 40m 0s overdue"}}]
+      - alertname: EtcdBackupLags
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, backup: default, etcd_cluster: c}, exp_annotations: {summary: "c: continuous backup default has recorded nothing for 10m 0s"}}]
+      - alertname: EtcdBackupHasGap
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, backup: default, etcd_cluster: c}, exp_annotations: {summary: "c: continuous backup default has a new gap"}}]
       - alertname: EtcdBackupNotRestorable
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, backup: nightly, etcd_cluster: c}, exp_annotations: {summary: "c: the last restore drill of nightly failed"}}]

@@ -89,6 +89,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.etcd_cluster }}: backup {{ $labels.backup }} is {{ $value | humanizeDuration }} overdue"
+      - alert: EtcdBackupLags
+        expr: min by (backup, etcd_cluster) (etcd_operator_backup_lag_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: continuous backup {{ $labels.backup }} has recorded nothing for {{ $value | humanizeDuration }}"
+      - alert: EtcdBackupHasGap
+        # A gap stays for as long as the window, so this is only about a new one.
+        expr: max by (backup, etcd_cluster) (etcd_operator_backup_gaps - etcd_operator_backup_gaps offset 1h) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: continuous backup {{ $labels.backup }} has a new gap"
       - alert: EtcdBackupNotRestorable
         expr: min by (backup, etcd_cluster) (etcd_operator_backup_restorable) == 0
         for: 5m

@@ -137,9 +137,10 @@ impl Command {
             }
             Self::Rehearse(flags) => with_log(|| block_on(agent::rehearse(flags.into()))),
             Self::Controller(flags) => with_log(|| block_on(controller::run(flags.into()))),
-            Self::Agent(mut flags) => match flags.print_usage.take() {
-                Some(cluster) => crate::usage::print_of_member(&flags.into(), &cluster),
-                None => with_log(|| block_on(agent::run(flags.into()))),
+            Self::Agent(mut flags) => match (flags.print_usage.take(), flags.prepare_past.take()) {
+                (Some(cluster), _) => crate::usage::print_of_member(&flags.into(), &cluster),
+                (_, Some(request)) => block_on(crate::past::prepare(&flags.into(), &request)),
+                (None, None) => with_log(|| block_on(agent::run(flags.into()))),
             },
             Self::Guard => block_on::<std::convert::Infallible>(async {
                 process::shutdown_signal().await;

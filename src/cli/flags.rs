@@ -259,6 +259,9 @@ pub struct AgentFlags {
     /// Print what fills this node's database of that cluster, and exit. `kubectl etcd usage` runs it.
     #[arg(long, value_name = "CLUSTER", hide = true)]
     pub(crate) print_usage: Option<String>,
+    /// Write the files of a temporary etcd and API server, and exit. `kubectl etcd at` runs it.
+    #[arg(long, value_name = "JSON", hide = true)]
+    pub(crate) prepare_past: Option<String>,
 }
 
 impl From<AgentFlags> for AgentArgs {

@@ -4,6 +4,7 @@
 pub mod cli;
 pub mod completion;
 pub mod crds;
+mod default_backup;
 pub mod doctor;
 pub mod flags;
 pub mod install;
@@ -12,6 +13,7 @@ pub mod kubectl;
 mod links;
 mod mode;
 mod output;
+mod past;
 pub mod pivot;
 mod progress;
 pub mod recover;

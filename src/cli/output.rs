@@ -80,6 +80,16 @@ macro_rules! errln {
 }
 pub(crate) use {errln, outln, say};
 
+/// Asks a question, and returns whether the answer is yes.
+pub(crate) fn confirm(question: &str) -> bool {
+    eprint!("{question} [y/N] ");
+    let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
+        eprintln!();
+    }
+    ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+}
+
 /// A number with its noun: `1 member`, `3 members`.
 pub(crate) fn count(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })

@@ -20,7 +20,7 @@ const OTHER: &str = "(other)";
 /// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
 const PREFIXES: [&str; 3] = ["/registry/", "/kubernetes.io/", "/openshift.io/"];
 /// The resources that are stored under another name.
-const RENAMED: [(&str, &str); 5] = [
+pub const RENAMED: [(&str, &str); 5] = [
     ("services/specs/", "services"),
     ("services/endpoints/", "endpoints"),
     ("minions/", "nodes"),

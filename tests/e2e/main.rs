@@ -6,6 +6,7 @@ mod bed;
 mod bench;
 mod families;
 mod healing;
+mod history;
 mod inputs;
 mod install;
 mod kubeadm;

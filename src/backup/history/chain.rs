@@ -5,14 +5,18 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use etcd_operator_etcd::db::Db;
+use etcd_operator_etcd::dial::Endpoint;
 use tokio::io::AsyncRead;
 
 use super::fold::{Fold, FoldError};
+use super::past::{Answer, Question};
 use super::segment::Segment;
 use crate::error::Error;
 use crate::plain::{Expected, UnpackError, unpack};
 use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
 use crate::store::{Backup, Store};
+use crate::take::take_plain;
 
 /// A chain in a store.
 #[derive(Clone, Debug)]
@@ -77,6 +81,31 @@ impl Staged {
             })
         })?;
         Ok(Self { space: DiskReserve { dir, ..space.clone() }, segments: Vec::new(), revision })
+    }
+
+    /// Like [`Chain::stage`], for the revisions that a member has not compacted yet.
+    ///
+    /// # Errors
+    /// When the member fails, or space runs out.
+    pub async fn of_member(
+        etcd: &dyn Endpoint,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Self, FoldError> {
+        let mut staged = Self::new(out, 0, space)?;
+        let taken = take_plain(etcd, &staged.base(), &staged.space).await;
+        taken.map_err(|error| Error::Source(error.to_string()))?;
+        staged.revision = Db::open(&staged.base())?.revision()?;
+        Ok(staged)
+    }
+
+    /// Writes the database of an etcd that can answer the question.
+    ///
+    /// # Errors
+    /// When the chain does not have the answer or is damaged, or space runs out.
+    pub async fn write_past(self, question: Question, out: &Path) -> Result<Answer, FoldError> {
+        let out = File::options().read(true).write(true).create_new(true).mode(0o600).open(out)?;
+        blocking(move || self.fold(&self.base()).write_past(&question, out, &self.space)).await
     }
 
     fn base(&self) -> PathBuf {

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::client::RecordHead;
 use etcd_operator_etcd::db::{Db, DbError, Writer};
+use etcd_operator_types::Timestamp;
 use prost::Message as _;
 
 use super::segment::{self, Lease, Segment};
@@ -18,10 +19,10 @@ use crate::error::Error;
 use crate::space::{SpaceCheck, SpaceError};
 use crate::stream::CHECK_EVERY_BYTES;
 
-const KEYS: &[u8] = b"key";
+pub(super) const KEYS: &[u8] = b"key";
 const LEASES: &[u8] = b"lease";
-const META: &[u8] = b"meta";
-const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+pub(super) const META: &[u8] = b"meta";
+pub(super) const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
 /// The TTL of a lease that could not be looked up, which is that of Kubernetes's Events. Without a
 /// record its keys would never expire.
 const UNKNOWN_TTL: i64 = 3600;
@@ -59,6 +60,7 @@ impl From<io::Error> for FoldError {
 }
 
 /// What is folded.
+#[derive(Clone, Copy)]
 pub(super) struct Fold<'a> {
     /// A plain snapshot.
     pub(super) base: &'a Path,
@@ -68,29 +70,31 @@ pub(super) struct Fold<'a> {
 }
 
 /// One record of the bucket `key`.
-struct Record<'a> {
-    name: &'a [u8],
-    value: &'a [u8],
+pub(super) struct Record<'a> {
+    pub(super) name: &'a [u8],
+    pub(super) value: &'a [u8],
+    /// When it was received, unless it is from the snapshot.
+    pub(super) time: Option<Timestamp>,
     /// The leases that were recorded with its revision.
     leases: &'a [Lease],
 }
 
 impl Record<'_> {
-    fn is_deletion(&self) -> bool {
+    pub(super) fn is_deletion(&self) -> bool {
         self.name.len() > 17
     }
 
-    fn head(&self) -> Result<RecordHead, FoldError> {
+    pub(super) fn head(&self) -> Result<RecordHead, FoldError> {
         let invalid = |_| format!("has an invalid record at revision {}", revision_of(self.name));
         RecordHead::decode(self.value).map_err(invalid).map_err(FoldError::Base)
     }
 }
 
-fn name_of(revision: i64, position: u64) -> Vec<u8> {
+pub(super) fn name_of(revision: i64, position: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &position.to_be_bytes()].concat()
 }
 
-fn revision_of(name: &[u8]) -> i64 {
+pub(super) fn revision_of(name: &[u8]) -> i64 {
     name.first_chunk().copied().map_or(0, i64::from_be_bytes)
 }
 
@@ -171,7 +175,7 @@ impl Fold<'_> {
     }
 
     /// The positions of the records to keep, counted from 1 and in order.
-    fn current(&self, db: &Db, compacted: i64) -> Result<Vec<u32>, FoldError> {
+    pub(super) fn current(&self, db: &Db, compacted: i64) -> Result<Vec<u32>, FoldError> {
         // With 96 bits, two of a hundred million keys collide in less than one of 10^13 folds.
         let hashers = [RandomState::new(), RandomState::new()];
         let (mut newest, mut index) = (HashMap::<[u32; 3], u32>::new(), 0_u32);
@@ -196,7 +200,7 @@ impl Fold<'_> {
     }
 
     /// Visits all records up to the revision.
-    fn records(
+    pub(super) fn records(
         &self,
         db: &Db,
         compacted: i64,
@@ -207,7 +211,7 @@ impl Fold<'_> {
             name.clone_into(&mut last.0);
             value.clone_into(&mut last.1);
             match revision_of(name) <= self.revision {
-                true => visit(Record { name, value, leases: &[] }),
+                true => visit(Record { name, value, time: None, leases: &[] }),
                 false => Ok(()),
             }
         })?;
@@ -228,7 +232,8 @@ impl Fold<'_> {
                 for (position, event) in (0..).zip(&entry.events) {
                     let mut name = name_of(entry.revision, position);
                     name.extend(event.is_deletion.then_some(b't'));
-                    visit(Record { name: &name, value: &event.record, leases: &entry.leases })?;
+                    let (time, leases) = (Some(Timestamp::from_millis(entry.time)), &entry.leases);
+                    visit(Record { name: &name, value: &event.record, time, leases })?;
                 }
                 Ok(())
             })?;

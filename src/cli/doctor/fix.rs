@@ -1,7 +1,6 @@
 //! `doctor --fix`: shows the plan, saves a snapshot, and takes the planner's steps one at a time.
 
 use std::collections::BTreeSet;
-use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -107,18 +106,10 @@ impl FixFlags {
     }
 
     fn confirm(&self) -> Result<(), DoctorError> {
-        if self.yes {
+        if self.yes || crate::output::confirm("Go ahead?") {
             return Ok(());
         }
-        eprint!("Go ahead? [y/N] ");
-        let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-        if !std::io::stdin().is_terminal() {
-            eprintln!();
-        }
-        match answer.trim().to_lowercase().as_str() {
-            "y" | "yes" => Ok(()),
-            _ => Err(DoctorError::Refused("the plan was not confirmed; --yes confirms it".into())),
-        }
+        Err(DoctorError::Refused("the plan was not confirmed; --yes confirms it".into()))
     }
 }
 

@@ -21,11 +21,12 @@ use super::discover::NotKubeadm;
 use super::follow::follow;
 use super::goal::Goal;
 use super::{KubeadmError, discover, has_failed, nodes};
+use crate::default_backup::DefaultBackup;
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
 use crate::install::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::install::kubeadm::KubeadmDirs;
-use crate::install::objects;
+use crate::install::objects::{self, text};
 use crate::install::{ca, install, paths, settings};
 use crate::output::{count, errln, say};
 use crate::progress::Follower;
@@ -59,6 +60,8 @@ pub struct AdoptArgs {
     /// With one or two members, accept that the API pauses for more than 4 s
     #[arg(long)]
     allow_pause: bool,
+    #[command(flatten)]
+    backup: DefaultBackup,
     /// How long to wait, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
     timeout: u64,
@@ -121,10 +124,18 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
             json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
         objects::apply(&client, &[secret]).await?;
     }
-    let api = Api::namespaced(client, &desired.namespace);
+    let api = Api::namespaced(client.clone(), &desired.namespace);
+    let is_new =
+        !installed.clusters.iter().any(|it| text(it, "/status/kubeadm/phase") == Some("Adopted"));
     let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
     let goal = if args.check { Goal::Check } else { Goal::Adopt };
     let status = follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await?;
+    if is_new
+        && !args.check
+        && let Some(note) = args.backup.create(client, &desired.namespace, &desired.cluster).await
+    {
+        say!("{note}");
+    }
     say!("{}", summary(&status));
     Ok(())
 }

@@ -14,6 +14,7 @@ use super::follow::follow;
 use super::goal::Goal;
 use super::local::LocalArgs;
 use super::{KubeadmError, has_failed};
+use crate::default_backup;
 use crate::install::args::Connection;
 use crate::install::error::InstallError;
 use crate::install::installed::Installed;
@@ -99,6 +100,8 @@ async fn release_cluster(
     let cluster = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
     follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
+    let deleted = default_backup::delete(client.clone(), namespace).await;
+    deleted.map_err(InstallError::api("cannot delete the default EtcdBackup"))?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
     Ok(())

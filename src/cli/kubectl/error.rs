@@ -104,6 +104,11 @@ pub(super) enum KubectlError {
     )]
     NotReady { cluster: String, reason: String, message: String },
 
+    #[error("{0}")]
+    Past(String),
+    #[error("interrupted")]
+    Interrupted,
+
     #[error("cannot run kubectl, which must be on the PATH: {0}")]
     NoKubectl(#[source] io::Error),
     #[error(

@@ -10,10 +10,12 @@ mod lease;
 mod logs;
 mod members;
 mod move_leader;
+mod past;
 mod restore;
 mod session;
 mod status;
 mod support_bundle;
+mod undelete;
 mod usage;
 mod verdict;
 mod wait;
@@ -65,7 +67,7 @@ enum Verb {
   3  The backup failed; the reason is printed, and the operator retries
   4  Still in progress")]
     Backup(backup::Take),
-    /// List the EtcdBackups and the latest backup of each.
+    /// List the EtcdBackups, the latest backup of each, and what the continuous ones can restore.
     Backups(backup::List),
     /// Replace the cluster's data with a backup.
     ///
@@ -79,6 +81,25 @@ enum Verb {
   3  The restore failed or was cancelled; nothing was changed
   4  Still in progress")]
     Restore(restore::Restore),
+    /// Run a command against the cluster as it was at a moment, read-only.
+    ///
+    /// A temporary API server shows the past from a pod on a control-plane node. The command gets its
+    /// KUBECONFIG, and this exits with the command's exit code. Like `history` and `undelete`, it needs
+    /// kubectl, and the permission to create privileged pods in the operator's namespace.
+    At(past::at::At),
+    /// List the changes of an object: when, by whom, and which fields.
+    History(past::history::History),
+    /// Bring back a deleted object with its dependents.
+    ///
+    /// A namespace comes back with its content, a CustomResourceDefinition with its objects, and
+    /// helm/NAME is an uninstalled Helm release. The plan is shown first. Nothing that exists is
+    /// overwritten, so it is safe to run again.
+    #[command(after_long_help = "Exit codes:
+  0  Everything is back
+  1  The request failed or was refused
+  2  Invalid usage
+  3  Something could not be brought back; the reason is printed")]
+    Undelete(undelete::Undelete),
     /// Transfer leadership to the member on a node.
     ///
     /// The transfer waits until no other change is in progress.
@@ -113,12 +134,15 @@ enum Verb {
 /// Runs the command and returns its exit code.
 #[must_use]
 pub fn main(args: KubectlArgs) -> ExitCode {
-    runtime::command("kubectl etcd", async { run(args).await.map(Verdict::exit_code) })
+    runtime::command("kubectl etcd", run(args))
 }
 
-async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<Verdict, KubectlError> {
+async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<u8, KubectlError> {
     let session = connection.connect().await?;
-    match verb {
+    let verdict = match verb {
+        Verb::At(args) => return args.run(&session).await,
+        Verb::History(args) => args.run(&session).await,
+        Verb::Undelete(args) => args.run(&session).await,
         Verb::Status(args) => args.run(&session).await,
         Verb::Members(args) => args.run(&session).await,
         Verb::Usage(args) => args.run(&session).await,
@@ -129,5 +153,6 @@ async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<Verdict, K
         Verb::Defrag(args) => args.run(&session).await,
         Verb::Logs(args) => args.run(&session).await,
         Verb::SupportBundle(args) => args.run(&session).await,
-    }
+    };
+    verdict.map(Verdict::exit_code)
 }

@@ -29,7 +29,8 @@ pub(super) struct ConnectionFlags {
     /// The kubeconfig context to use. Default: the current context.
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    /// Namespace of the operator.
+    /// Namespace of the operator. For `at`, `history` and `undelete` it is that of the object, and
+    /// defaults to the context's.
     #[arg(short, long, global = true, default_value = "kube-system")]
     namespace: String,
     /// Name of the EtcdCluster. Default: the only one, or kube-etcd.
@@ -68,6 +69,11 @@ impl Session {
 
     pub(super) fn client(&self) -> kube::Client {
         self.servers.client()
+    }
+
+    /// The default namespace of the kubeconfig's context.
+    pub(super) fn context_namespace(&self) -> &str {
+        self.servers.namespace()
     }
 
     /// kubectl, with the same API and namespace.

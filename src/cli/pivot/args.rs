@@ -9,6 +9,7 @@ use etcd_operator_types::url::strict_address;
 
 use super::error::PivotError;
 use super::stage::Goal;
+use crate::default_backup::DefaultBackup;
 use crate::flags::ApiFlags;
 use crate::install::args::is_label;
 
@@ -61,6 +62,8 @@ pub struct PivotArgs {
     /// Not needed if boot etcd has the same endpoint as in the first pivot.
     #[arg(long, requires = "boot_endpoint")]
     pub(super) restored: bool,
+    #[command(flatten)]
+    pub(super) backup: DefaultBackup,
     /// How long to wait for the pivot.
     #[arg(long, value_name = "SECONDS", default_value_t = 600)]
     pub(super) timeout: u64,

@@ -26,14 +26,14 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 const DEFAULT_SIZE: i32 = 3;
 
 /// Creates the EtcdCluster, or updates an existing one. Returns the first generation whose status
-/// belongs to this run.
+/// belongs to this run, and whether an earlier pivot had removed boot etcd.
 pub(super) async fn create_or_update(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
-) -> Result<i64, PivotError> {
+) -> Result<(i64, bool), PivotError> {
     let name = &args.name;
     if let Some(found) = api.get_opt(name).await.map_err(api_error)? {
-        return update(api, args, &found).await;
+        return Ok((update(api, args, &found).await?, is_boot_removed(&found)));
     }
     if args.abort {
         return Err(PivotError::Refused(format!("there is no EtcdCluster {name} to abort")));
@@ -46,9 +46,9 @@ pub(super) async fn create_or_update(
     match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
         // The same command is running on another node.
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            update(api, args, &api.get(name).await.map_err(api_error)?).await
+            Ok((update(api, args, &api.get(name).await.map_err(api_error)?).await?, false))
         }
-        created => Ok(created.map_err(api_error)?.metadata.generation.unwrap_or(0)),
+        created => Ok((created.map_err(api_error)?.metadata.generation.unwrap_or(0), false)),
     }
 }
 

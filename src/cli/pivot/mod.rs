@@ -36,6 +36,7 @@ pub use boot_stopper::BootStopper;
 use error::PivotError;
 use outcome::Outcome;
 use reporter::Reporter;
+use stage::Goal;
 use watch::Watch;
 
 /// How often the EtcdMembers are listed.
@@ -55,7 +56,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     let servers = ApiServers::connect(&args.api.clone().into()).await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
-    let generation = cluster::create_or_update(&api, &args).await?;
+    let (generation, was_pivoted) = cluster::create_or_update(&api, &args).await?;
     let (reporter, stops_boot) = (&Reporter::start(&args, &screen, generation), &Cell::new(false));
     let watch = Watch {
         api: &api,
@@ -74,6 +75,13 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         never = redraw(|| reporter.draw()) => match never {},
     };
     reporter.close(&outcome);
+    let is_new =
+        matches!(outcome, Outcome::Done { .. }) && args.goal() == Goal::Pivot && !was_pivoted;
+    if is_new
+        && let Some(note) = args.backup.create(servers.client(), &args.namespace, &args.name).await
+    {
+        reporter.note(&note);
+    }
     if args.check {
         reporter.show_checks(&cluster::checks(&members, &args.name).await?);
         cluster::delete_after_check(&api, &members, &args.name).await?;

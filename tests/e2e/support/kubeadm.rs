@@ -39,6 +39,19 @@ impl Fixture {
         command
     }
 
+    /// Runs `kubectl etcd`, which must exit with this code and print these phrases.
+    #[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
+    pub fn plugin(&self, args: &[&str], code: i32, phrases: &[&str]) -> String {
+        let path =
+            format!("{}:{}", self.bed.layout.bin("").display(), std::env::var("PATH").unwrap());
+        let output = self.operator_command(&["ctl"]).args(args).env("PATH", path).output().unwrap();
+        let text = super::text_of(&output);
+        println!("--- kubectl etcd {}\n{text}", args.join(" "));
+        assert_eq!(output.status.code(), Some(code), "kubectl etcd {args:?}");
+        assert!(phrases.iter().all(|it| text.contains(it)), "{phrases:?}");
+        text
+    }
+
     /// `adopt`, with short timers.
     #[must_use]
     pub fn adopt_command(&self) -> Command {

@@ -48,9 +48,20 @@ pub fn all_metrics() -> String {
         "apiVersion": "etcd.database.coreos.com/v1beta2",
         "kind": "EtcdBackup",
         "metadata": {"name": "b"},
-        "spec": {"clusterName": "c"},
+        "spec": {"clusterName": "c", "continuous": {}},
         "status": {
             "lastSuccessDate": "2026-01-01T00:00:00Z",
+            "recordings": [{
+                "name": "x",
+                "path": "",
+                "time": "2026-01-01T00:00:00Z",
+                "windows": [{
+                    "from": "2026-01-01T00:00:00Z",
+                    "until": "2026-01-01T00:00:00Z",
+                    "firstRevision": 1,
+                    "lastRevision": 1,
+                }],
+            }],
             "drill": {
                 "id": "d",
                 "path": "",

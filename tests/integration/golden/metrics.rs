@@ -69,9 +69,20 @@ fn every_metric() -> String {
         "apiVersion": "etcd.database.coreos.com/v1beta2",
         "kind": "EtcdBackup",
         "metadata": {"name": "x"},
-        "spec": {"clusterName": "x", "backupPolicy": {"backupIntervalInSecond": 60}},
+        "spec": {"clusterName": "x", "continuous": {}},
         "status": {
             "lastSuccessDate": time,
+            "recordings": [{
+                "name": "x",
+                "path": "",
+                "time": "2026-01-01T00:00:00Z",
+                "windows": [{
+                    "from": "2026-01-01T00:00:00Z",
+                    "until": "2026-01-01T00:00:00Z",
+                    "firstRevision": 1,
+                    "lastRevision": 1,
+                }],
+            }],
             "drill": {
                 "id": "d",
                 "path": "",

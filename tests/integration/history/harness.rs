@@ -22,7 +22,7 @@ pub fn now() -> Timestamp {
     Timestamp::from_jiff(jiff::Timestamp::now()).unwrap()
 }
 
-fn runtime() -> tokio::runtime::Runtime {
+pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
@@ -44,7 +44,7 @@ impl History {
         self.0.path()
     }
 
-    fn store(&self) -> Store {
+    pub fn store(&self) -> Store {
         Store::directory(self.path()).unwrap()
     }
 
@@ -112,26 +112,26 @@ impl History {
     pub fn restore(&self, moment: Moment, expected: &State, program: &Path) -> Cluster {
         let (snapshot, dir) = self.extract(moment).unwrap();
         assert_eq!(snapshot.revision, expected.revision);
-        let mut cluster = Cluster::new(1, "http", &[]);
-        let member = &mut cluster.members[0];
-        member.program = PathBuf::from(program);
-        let initial = format!("--initial-cluster=m0={}", member.peer);
-        let mut etcdutl = Command::new(program.with_file_name("etcdutl"));
-        etcdutl
-            .args(["snapshot", "restore", "--name=m0", &initial])
-            .arg(dir.path().join("snapshot.db"));
-        etcdutl.args(["--initial-advertise-peer-urls", &member.peer, "--data-dir"]);
-        let output = etcdutl.arg(member.root.join("data")).output().unwrap();
-        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-        cluster.start_all();
-        let found = State::of(&cluster.members[0], 0);
-        assert_eq!(
-            (found.revision, found.records.len()),
-            (expected.revision, expected.records.len())
-        );
-        assert!(found.records == expected.records, "the keys differ at {}", expected.revision);
-        cluster
+        assert_serves(&dir.path().join("snapshot.db"), expected, program)
     }
+}
+
+#[track_caller]
+pub fn assert_serves(snapshot: &Path, expected: &State, program: &Path) -> Cluster {
+    let mut cluster = Cluster::new(1, "http", &[]);
+    let member = &mut cluster.members[0];
+    member.program = PathBuf::from(program);
+    let initial = format!("--initial-cluster=m0={}", member.peer);
+    let mut etcdutl = Command::new(program.with_file_name("etcdutl"));
+    etcdutl.args(["snapshot", "restore", "--name=m0", &initial]).arg(snapshot);
+    etcdutl.args(["--initial-advertise-peer-urls", &member.peer, "--data-dir"]);
+    let output = etcdutl.arg(member.root.join("data")).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    cluster.start_all();
+    let found = State::of(&cluster.members[0], 0);
+    assert_eq!((found.revision, found.records.len()), (expected.revision, expected.records.len()));
+    assert!(found.records == expected.records, "the keys differ at {}", expected.revision);
+    cluster
 }
 
 impl Recording {

@@ -1,6 +1,8 @@
 //! Continuous backup against real etcd. What etcd served at a revision is the reference for each
 //! snapshot of that revision.
 
+mod commands;
 mod faults;
 mod fold;
 mod harness;
+mod past;

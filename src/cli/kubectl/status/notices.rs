@@ -171,14 +171,18 @@ pub(super) fn no_backup() -> Notice {
     }
 }
 
-/// Reports an EtcdBackup whose last run was not fully successful.
+/// Reports an EtcdBackup with a copy that is not being recorded, or whose last run was not fully
+/// successful.
 pub(super) fn failed_backup(backup: &EtcdBackup) -> Option<Notice> {
     let status = backup.status.as_ref()?;
-    let is_good = status.reason.is_empty() || status.reason == BackupReason::Verified.to_string();
+    let stopped = status.recordings.iter().find(|it| !it.reason.is_empty() && !backup.spec.suspend);
+    let (reason, message) =
+        stopped.map_or((&status.reason, &status.message), |it| (&it.reason, &it.message));
+    let is_good = reason.is_empty() || *reason == BackupReason::Verified.to_string();
     (!is_good).then(|| Notice {
         subject: format!("EtcdBackup {}", backup.name_any()),
-        reason: status.reason.clone(),
-        message: status.message.clone(),
+        reason: reason.clone(),
+        message: message.clone(),
     })
 }
 

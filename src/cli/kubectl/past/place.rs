@@ -1,0 +1,162 @@
+//! Chooses the node on which the past is read, and the history there.
+
+use std::slice::from_ref;
+
+use etcd_operator_api::backup::Recording;
+use etcd_operator_api::cluster::MemberRole;
+use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_backup::history::{Moment, check_reported, local_zone};
+use etcd_operator_client::clock;
+use etcd_operator_types::names::CLUSTER_LABEL;
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
+
+use super::failed;
+use crate::kubectl::error::KubectlError;
+use crate::kubectl::session::Session;
+use crate::mode::Mode;
+use crate::output::errln;
+use crate::past::Source;
+
+/// A node with a history, and the pods there from which the temporary one is derived.
+pub(in crate::kubectl) struct Place {
+    /// The operator's namespace.
+    pub(super) namespace: String,
+    pub(super) cluster: String,
+    pub(super) node: String,
+    pub(super) source: Source,
+    pub(super) agent: PodSpec,
+    pub(super) etcd: Container,
+    pub(super) api_server: PodSpec,
+}
+
+impl Place {
+    /// A place that has this moment. For a search, that is the latest.
+    pub(in crate::kubectl) async fn find(
+        session: &Session,
+        moment: Moment,
+    ) -> Result<Self, KubectlError> {
+        let cluster = datastore(session).await?;
+        let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+        let api = Api::<EtcdBackup>::namespaced(session.client(), &namespace);
+        let backups = api.list(&ListParams::default()).await;
+        let backups = backups.map_err(|error| session.explain("etcdbackups", error))?.items;
+        let own = backups.into_iter().filter(|backup| backup.spec.cluster_name == name);
+        let copies = own.filter_map(|backup| backup.status).flat_map(|status| status.recordings);
+        let mut sources = recordings(copies.filter(|it| !it.node.is_empty()).collect(), moment)?;
+        let mut members = cluster.status.unwrap_or_default().member_states;
+        members.retain(|member| member.healthy && member.role == MemberRole::Voter);
+        members.sort_by_key(|member| member.leader);
+        if sources.is_empty() {
+            errln!(
+                "No continuous backup is being recorded on the nodes, so only etcd's own history of \
+                 the last minutes is known."
+            );
+            sources.extend(members.iter().map(|it| (it.node.clone(), Source::Member)));
+        }
+        sources.retain(|(node, _)| members.iter().any(|member| member.node == *node));
+        for (node, source) in sources {
+            let on_node =
+                ListParams::default().fields(&format!("spec.nodeName={node},status.phase=Running"));
+            let mut pods = Vec::new();
+            for namespace in std::collections::BTreeSet::from([&*namespace, "kube-system"]) {
+                let listed =
+                    Api::<Pod>::namespaced(session.client(), namespace).list(&on_node).await;
+                pods.extend(listed.map_err(|error| session.explain("pods", error))?);
+            }
+            let with = |key: &str, value: &str| {
+                let is_it = |pod: &&Pod| pod.labels().get(key).is_some_and(|it| it == value);
+                Vec::from_iter(pods.iter().filter(is_it).filter_map(|pod| pod.spec.clone()))
+            };
+            let agent = with("app.kubernetes.io/component", "agent").into_iter().find(|spec| {
+                spec.service_account_name.as_deref().is_some_and(|it| it.contains("etcd-operator"))
+            });
+            let mut etcd = with(CLUSTER_LABEL, &name).into_iter().flat_map(|spec| spec.containers);
+            let api_server =
+                pods.iter().filter_map(|pod| pod.spec.clone()).find_map(only_api_server);
+            if let (Some(agent), Some(etcd), Some(api_server)) =
+                (agent, etcd.find(|it| it.name == "etcd"), api_server)
+            {
+                return Ok(Self {
+                    namespace,
+                    cluster: name,
+                    node,
+                    source,
+                    agent,
+                    etcd,
+                    api_server,
+                });
+            }
+        }
+        Err(failed(
+            "no node with that history runs a healthy member, an agent and the pod of an API server; see `kubectl etcd status`",
+        ))
+    }
+
+    /// The API server's program and its arguments.
+    pub(super) fn command(&self) -> Vec<&str> {
+        self.api_server.containers.iter().flat_map(words).collect()
+    }
+
+    /// The values of one of the API server's flags.
+    pub(super) fn flag(&self, name: &str) -> Vec<&str> {
+        let words = self.command();
+        let (flag, mut values) = (format!("--{name}"), Vec::new());
+        for (index, word) in words.iter().enumerate() {
+            match word.strip_prefix(&flag) {
+                Some("") => values.extend(words.get(index + 1)),
+                Some(rest) => values.extend(rest.strip_prefix('=')),
+                None => {}
+            }
+        }
+        values
+    }
+
+    /// The prefix of the objects' keys.
+    pub(in crate::kubectl) fn prefix(&self) -> String {
+        format!("/{}", self.flag("etcd-prefix").pop().unwrap_or("registry").trim_matches('/'))
+    }
+}
+
+fn words(container: &Container) -> impl Iterator<Item = &str> {
+    [&container.command, &container.args].into_iter().flatten().flatten().map(String::as_str)
+}
+
+/// The pod without its sidecars, if it is an API server's.
+fn only_api_server(mut pod: PodSpec) -> Option<PodSpec> {
+    pod.containers
+        .retain(|it| words(it).any(|word| word.rsplit('/').next() == Some("kube-apiserver")));
+    pod.containers.truncate(1);
+    (!pod.containers.is_empty()).then_some(pod)
+}
+
+async fn datastore(session: &Session) -> Result<EtcdCluster, KubectlError> {
+    let all = Api::<EtcdCluster>::all(session.client()).list(&ListParams::default()).await;
+    let all = all.map_err(|error| session.explain("etcdclusters", error))?;
+    let is_datastore = |it: &EtcdCluster| {
+        let has_members = it.status.as_ref().is_some_and(|it| !it.member_states.is_empty());
+        has_members && Mode::of_spec(&it.spec).is_datastore
+    };
+    let none =
+        || failed("the operator does not run this cluster's own etcd; see `etcd-operator adopt`");
+    all.into_iter().find(is_datastore).ok_or_else(none)
+}
+
+/// The copies that have the moment, those that reach back furthest first. If there is none, etcd's
+/// own history helps only where nothing is being recorded.
+fn recordings(
+    mut copies: Vec<Recording>,
+    moment: Moment,
+) -> Result<Vec<(String, Source)>, KubectlError> {
+    let (now, zone) = (clock::now(), local_zone());
+    if copies.iter().any(|copy| copy.is_current(now)) {
+        check_reported(&copies, moment, now, &zone).map_err(KubectlError::Moment)?;
+    }
+    copies.retain(|copy| match moment {
+        Moment::Latest => copy.is_current(now),
+        _ => check_reported(from_ref(copy), moment, now, &zone).is_ok(),
+    });
+    copies.sort_by_key(|copy| copy.windows.last().map(|window| window.first_revision));
+    Ok(copies.into_iter().map(|copy| (copy.node, Source::Recording(copy.name))).collect())
+}

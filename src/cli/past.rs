@@ -1,0 +1,144 @@
+//! The first container of the pod that shows the past. It writes the database of a temporary etcd
+//! and the files of a temporary API server, and prints what they have.
+
+use std::error::Error;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use etcd_operator_agent::AgentArgs;
+use etcd_operator_backup::history::{
+    Answer, Catalog, Moment, Question, Staged, TimeZone, despite_merges,
+};
+use etcd_operator_backup::{DiskReserve, Store};
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_node::contract::Order;
+use etcd_operator_node::files;
+use serde::{Deserialize, Serialize};
+
+/// The common name in the client's certificate.
+pub(crate) const USER: &str = "past";
+/// It may only read. Clients such as k9s first ask what they may do.
+const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","namespace":"*","resource":"*","apiGroup":"*","nonResourcePath":"*","readonly":true}}
+{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","resource":"selfsubjectaccessreviews","apiGroup":"authorization.k8s.io"}}
+"#;
+/// What an API server and an etcd need for a small cluster.
+const LEAST_MEMORY: u64 = 768 << 20;
+/// A change is stored within this time.
+const RECORDING_DELAY: Duration = Duration::from_secs(10);
+
+/// What the plugin asks for. It has no secret, because it is part of the pod.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Request {
+    pub(crate) cluster: String,
+    pub(crate) source: Source,
+    pub(crate) question: Question,
+    /// The only certificate that the API server accepts, in PEM format.
+    pub(crate) client_certificate: String,
+    /// The directory that the containers share.
+    pub(crate) dir: PathBuf,
+}
+
+#[derive(Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Source {
+    /// This node's copy of the continuous backup with this name.
+    Recording(String),
+    /// The revisions that this node's member has not compacted yet.
+    Member,
+}
+
+/// The last line of the container's log.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Prepared {
+    pub(crate) answer: Answer,
+    /// The API server's certificate, in PEM format.
+    pub(crate) certificate: String,
+}
+
+/// Every error is only printed.
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
+
+pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
+    let request: Request = serde_json::from_str(request)
+        .map_err(|error| format!("the plugin and the operator have different versions: {error}"))?;
+    check_memory()?;
+    let (dir, paths) = (&request.dir, agent.paths(&request.cluster));
+    let database = dir.join("etcd/member/snap/db");
+    std::fs::create_dir_all(dir.join("etcd/member/snap"))?;
+    // The files last only as long as the pod, like those of a restore.
+    let percent = agent.backup_reserve.min(DiskReserve::EVICTION_PERCENT);
+    let (space, work) = (&DiskReserve::new(dir.clone(), percent), &dir.join("history"));
+    let (staged, question) = match &request.source {
+        Source::Recording(name) => {
+            let store = Store::directory(&paths.backups().join(name))?;
+            stage(&store, request.question, work, space).await?
+        }
+        Source::Member => {
+            let order = files::read::<Order>(&paths.order())?.ok_or("this node has no member")?;
+            let etcd = EtcdClient::new(&order.etcd.client_url, &Tls::read(&paths.pki())?).await?;
+            (Staged::of_member(&etcd, work, space).await?, request.question)
+        }
+    };
+    let answer = staged.write_past(question, &database).await?;
+    let serving = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let certificate = serving.cert.pem();
+    for (name, content) in [
+        ("tls.crt", certificate.as_str()),
+        ("tls.key", &serving.signing_key.serialize_pem()),
+        ("client.crt", &request.client_certificate),
+        ("policy.json", POLICY),
+    ] {
+        std::fs::write(dir.join(name), content)?;
+    }
+    println!("{}", serde_json::to_string(&Prepared { answer, certificate })?);
+    Ok(())
+}
+
+/// The scheduler's view says little, because the control plane's pods request almost no memory.
+fn check_memory() -> Result<()> {
+    let info = std::fs::read_to_string("/proc/meminfo")?;
+    let line = info.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let available = line.and_then(|it| it.trim_end_matches("kB").trim().parse::<u64>().ok());
+    match available.map(|kib| kib << 10).filter(|bytes| *bytes < LEAST_MEMORY) {
+        Some(bytes) => {
+            let (has, needs) = (bytes >> 20, LEAST_MEMORY >> 20);
+            Err(format!("the node has {has} MiB of memory available, and {needs} MiB are needed")
+                .into())
+        }
+        None => Ok(()),
+    }
+}
+
+/// Also returns the question, with its moment as a revision.
+async fn stage(
+    store: &Store,
+    question: Question,
+    work: &Path,
+    space: &DiskReserve,
+) -> Result<(Staged, Question)> {
+    let (started, zone) = (clock::now(), &TimeZone::UTC);
+    let (moment, needed) = match question {
+        Question::At(moment @ (Moment::Revision(_) | Moment::Time(_))) => (moment, moment),
+        _ => (Moment::Latest, Moment::Time(started)),
+    };
+    // The accident may be seconds old.
+    while Catalog::of(store).await?.window_of(needed, zone).is_err()
+        && clock::now().since(started) < RECORDING_DELAY
+    {
+        clock::sleep(Duration::from_millis(250)).await;
+    }
+    let is_search = !matches!(question, Question::At(_));
+    let (staged, revision) = despite_merges(|| async move {
+        let chains = Catalog::of(store).await?.chains(store, moment, zone).await?;
+        let chain = if is_search { chains.last() } else { chains.first() };
+        let none =
+            || etcd_operator_backup::Error::Config("no snapshot leads to that moment".into());
+        let chain = chain.ok_or_else(none)?;
+        Ok((chain.stage(store, work, space).await?, chain.revision))
+    })
+    .await?;
+    Ok((staged, if is_search { question } else { Question::At(Moment::Revision(revision)) }))
+}

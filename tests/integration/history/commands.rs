@@ -1,0 +1,96 @@
+//! `snapshot save --continuous`, and the commands that read its directory.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use super::harness::{History, State, Writes, assert_serves};
+use crate::doctor::harness::Cluster;
+use crate::keeper::common::{etcd_bin, wait_for};
+
+const OPERATOR: &str = env!("CARGO_BIN_EXE_etcd-operator");
+
+struct Recorder(Child);
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+#[track_caller]
+fn snapshot(args: &[&str], code: i32, phrase: &str) {
+    let output =
+        Command::new(OPERATOR).arg("snapshot").args(args).env("TZ", "Asia/Tokyo").output().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(code) && text.contains(phrase), "{args:?}: {text}");
+}
+
+fn text(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[test]
+fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
+    let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
+    let (member, dir) = (&cluster.members[0], text(history.path()));
+    let record = || {
+        let mut command = Command::new(OPERATOR);
+        command.args(["snapshot", "save", "--continuous", dir, "--endpoint", &member.url]);
+        Recorder(command.stdout(Stdio::null()).spawn().unwrap())
+    };
+    let reaches = |revision| {
+        let has_it = || history.catalog().windows().iter().any(|it| it.last >= revision);
+        wait_for("the recorder", String::new, || has_it().then_some(()));
+    };
+    let first = record();
+    reaches(1);
+    drop(first);
+    let states = [(); 5].map(|()| {
+        let _recorder = record();
+        writes.make(member, 60)
+    });
+    let last = record();
+    reaches(states[4].revision);
+    drop(last);
+
+    let out = tempfile::tempdir().unwrap();
+    let (file, revision) = (out.path().join("past.db"), states[2].revision.to_string());
+    snapshot(&["list", dir], 0, &format!("+09:00 (revisions 1 to {})", states[4].revision));
+    snapshot(&["verify", dir], 0, "");
+    snapshot(&["get", dir, text(&file), "--to", "3h"], 1, "before the first window, which is 20");
+    snapshot(&["get", dir, text(&file), "--to", "teatime"], 2, "such as 10:40");
+    snapshot(&["get", dir, text(&file), "--to", &revision], 0, &format!("revision {revision}"));
+    snapshot(&["get", dir, text(&file)], 1, "already exists");
+    snapshot(&["get", text(&file), "other", "--to", "1m"], 1, "is not the directory");
+    assert_eq!(std::fs::read_dir(out.path()).unwrap().count(), 1);
+    assert_serves(&file, &states[2], &etcd_bin("etcd"));
+
+    let segment = history.catalog().segments.into_keys().next_back().unwrap().name();
+    std::fs::write(history.path().join(&segment), "torn").unwrap();
+    snapshot(&["verify", dir], 1, &segment);
+}
+
+/// `FIXTURE=DIR` writes the files of a new format instead.
+#[test]
+fn a_continuous_backup_of_format_3_is_restored() {
+    if let Some(dir) = std::env::var_os("FIXTURE") {
+        let (cluster, history) = (Cluster::start(1, &[]), History::new());
+        let recording = history.record(&cluster);
+        recording.says("took the snapshot");
+        for args in [&["put", "a", "1"][..], &["put", "b", "2"], &["del", "a"]] {
+            cluster.members[0].etcdctl(args);
+        }
+        history.reaches(4, &recording);
+        Command::new("cp").arg("-rT").arg(history.path()).arg(dir).status().unwrap();
+    }
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/continuous");
+    let (a, b) =
+        ((b"a".into(), b"1".into(), [2, 2, 1, 0]), (b"b".into(), b"2".into(), [3, 3, 1, 0]));
+    for (revision, records) in [(3, vec![a, b.clone()]), (4, vec![b])] {
+        let out = tempfile::tempdir().unwrap();
+        let file = out.path().join("past.db");
+        snapshot(&["get", fixture, text(&file), "--to", &revision.to_string()], 0, "");
+        assert_serves(&file, &State { revision, records }, &etcd_bin("etcd"));
+    }
+}
