@@ -63,6 +63,9 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
     .message("spec.continuous: its window decides when snapshots are taken and deleted, so \
               spec.backupPolicy may have only timeoutInSecond; use another EtcdBackup for a \
               schedule"))]
+#[x_kube(validation = Rule::new("has(self.continuous) == has(oldSelf.continuous)")
+    .message("spec.continuous: cannot be added or removed, because the other retention would \
+              delete the existing backups; create another EtcdBackup"))]
 pub struct EtcdBackupSpec {
     /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
     /// the cluster that serves at `etcdEndpoints`. Immutable once set.

@@ -26,6 +26,8 @@ pub enum FailureReason {
     Damaged,
     /// The backup timed out.
     Timeout,
+    /// The changes that are being recorded have no snapshot to start from.
+    NoSnapshot,
 }
 
 /// Why a backup could not be taken or read.

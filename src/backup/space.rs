@@ -55,6 +55,17 @@ pub enum SpaceError {
 }
 
 impl SpaceError {
+    /// How many bytes are missing, or 0 if that is unknown.
+    pub(crate) fn missing(&self) -> u64 {
+        match self {
+            Self::Insufficient { free, needed, reserve, .. } => {
+                needed.saturating_add(*reserve).saturating_sub(*free)
+            }
+            Self::ForBackup(inner, _) => inner.missing(),
+            _ => 0,
+        }
+    }
+
     /// Wraps the error of another implementation of [`SpaceCheck`].
     #[must_use]
     pub fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {

@@ -125,9 +125,10 @@ async fn stage(
         _ => (Moment::Latest, Moment::Time(started)),
     };
     // The accident may be seconds old.
-    while Catalog::of(store).await?.window_of(needed, zone).is_err()
-        && clock::now().since(started) < RECORDING_DELAY
-    {
+    while let Err(error) = Catalog::of(store).await?.window_of(needed, zone) {
+        if clock::now().since(started) > 2 * RECORDING_DELAY {
+            return Err(format!("the recording on this node is not current: {error}").into());
+        }
         clock::sleep(Duration::from_millis(250)).await;
     }
     let is_search = !matches!(question, Question::At(_));

@@ -79,8 +79,17 @@ impl Recorders {
             };
             let (store, space, state, window) = (&store, &NoLimit, &*shared, *window);
             let (connect, notify, clock) = (&connect, &notify, clock::now);
-            let recorder =
-                Recorder { connect, store, space, request, window, clock, state, notify };
+            let recorder = Recorder {
+                connect,
+                store,
+                space,
+                budget: space,
+                request,
+                window,
+                clock,
+                state,
+                notify,
+            };
             recorder.run_forever().await
         });
         all.insert(name, Running { config, state, task });

@@ -9,9 +9,9 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::EtcdRestore;
 use etcd_operator_api::backup::{Bucket, S3Store};
 use etcd_operator_api::member::RemoteBackup;
-use etcd_operator_api::restore::EtcdRestoreSpec;
 use etcd_operator_backup::history::{Moment, TimeZone};
 use etcd_operator_backup::{
     self as backup, AwsProfile, AwsProfileError, Backup, Encryption, FailureReason, GoogleKey,
@@ -122,16 +122,15 @@ pub(crate) async fn sign(context: &Context, backup: &Bucket) -> Result<RemoteBac
 /// Signs what [`find_backup`] has found at `url`. Without a bucket the backup is on the node itself.
 pub(crate) async fn sign_restore(
     context: &Context,
-    spec: &EtcdRestoreSpec,
+    restore: &EtcdRestore,
     cluster: &EtcdCluster,
     url: &str,
 ) -> Result<Option<RemoteBackup>, StoreError> {
-    let Some(bucket) = spec.bucket().map(|bucket| bucket.at(url)) else { return Ok(None) };
+    let Some(bucket) = restore.spec.bucket().map(|bucket| bucket.at(url)) else { return Ok(None) };
     if url.ends_with(backup::DATA) {
         return sign(context, &bucket).await.map(Some);
     }
-    let (uid, to) = (cluster.uid().unwrap_or_default(), spec.to.as_deref().unwrap_or_default());
-    chains::sign_moment(context, &bucket, &uid, to).await.map(Some)
+    chains::sign_moment(context, &bucket, restore, cluster).await.map(Some)
 }
 
 /// The URL of the backup that a path names, if it exists. A prefix stands for the cluster's
@@ -140,12 +139,13 @@ pub(crate) async fn sign_restore(
 pub(crate) async fn find_backup(
     context: &Context,
     bucket: Bucket,
-    to: Option<&str>,
+    restore: &EtcdRestore,
     cluster: &EtcdCluster,
 ) -> Result<String, StoreError> {
     let (mut url, uid) = (bucket.url(), cluster.uid().unwrap_or_default());
     if !url.ends_with(backup::DATA) {
-        let catalog = chains::catalog(&open(context, &bucket).await?, &uid).await?;
+        let catalog = chains::catalog(&open(context, &bucket).await?, restore, cluster).await?;
+        let to = restore.spec.to.as_deref();
         if to.is_some() || !catalog.segments.is_empty() {
             catalog.window_of(Moment::from_api(to.unwrap_or_default())?, &TimeZone::UTC)?;
             return Ok(url);

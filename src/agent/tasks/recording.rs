@@ -100,7 +100,9 @@ fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
     let dir = context.paths().backups().join(&config.request.backup);
     files::make_dir(&dir, 0o700)?;
     let store = Store::directory(&dir).map_err(|error| Problem::node_files(error.to_string()))?;
-    let space = BackupSpace(DiskReserve::new(dir, context.args().backup_reserve));
+    let percent = context.args().backup_reserve;
+    let budget = BackupSpace(DiskReserve::new(dir.clone(), percent));
+    let space = DiskReserve::new(dir, percent.min(DiskReserve::EVICTION_PERCENT));
     let state = Arc::new(State::new(clock::now()));
     let (own, shared, pki) = (config.clone(), Arc::clone(&state), context.paths().pki());
     let task = context.agent.spawn(async move {
@@ -120,7 +122,17 @@ fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
         };
         let (store, space, state, window) = (&store, &space, &*shared, *window);
         let (connect, notify, clock) = (&connect, &notify, clock::now);
-        let recorder = Recorder { connect, store, space, request, window, clock, state, notify };
+        let recorder = Recorder {
+            connect,
+            store,
+            space,
+            budget: &budget,
+            request,
+            window,
+            clock,
+            state,
+            notify,
+        };
         let _: Infallible = recorder.run_forever().await;
     });
     Ok(Running { config, state, task, announced: String::new() })

@@ -183,9 +183,31 @@ impl Catalog {
     /// The newest window with this moment.
     ///
     /// # Errors
-    /// When there is none. The text names the nearest ones.
+    /// When there is none, or two clusters have one. The text names the nearest ones.
     pub fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
-        find(&self.windows(), moment, zone)
+        let all = self.windows();
+        let window = find(&all, moment, zone)?;
+        let cluster =
+            |it: &Window| self.backups_of(&it.tag).next().map(|it| &it.manifest.cluster_id);
+        // A cluster that was restored from this store onto other machines records into it too.
+        let is_rival = |it: &&Window| {
+            let overlap = it.until.min(window.until).since(it.from.max(window.from));
+            overlap > LONGEST_PAUSE && it.distance(moment) == 0 && cluster(it) != cluster(&window)
+        };
+        match all.iter().find(is_rival) {
+            None => Ok(window),
+            Some(other) => {
+                let named = |it: &Window| {
+                    format!("{} ({DIRECTORY}/{}-*)", cluster(it).map_or("", |id| id), it.tag)
+                };
+                Err(Error::Config(format!(
+                    "the etcd clusters {} and {} have both recorded here at that time; remove the \
+                     files of the wrong one from a copy, and use that",
+                    named(&window),
+                    named(other)
+                )))
+            }
+        }
     }
 
     /// The fewest segments with all revisions after one and up to another, if none is missing.

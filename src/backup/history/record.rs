@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::catalog::Catalog;
 use super::segment::{self, Encoder, Entry, Lease, Segment};
 use super::state::State;
-use crate::error::{Error, from_io};
+use crate::error::{Error, FailureReason, from_io};
 use crate::manifest::{ClusterLineage, Name};
 use crate::space::SpaceCheck;
 use crate::store::Store;
@@ -37,6 +37,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// An open watch delays a member's shutdown, so it is closed once the member refuses new calls.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const LONGEST_RETRY: Duration = Duration::from_secs(30);
 const RESTART_INTERVAL: Duration = Duration::from_secs(3);
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The TTL of a lease that has ended within seconds of its use.
@@ -52,8 +53,10 @@ pub struct Recorder<'a> {
     pub connect: &'a Connect<'a>,
     /// Where the segments and the backups go.
     pub store: &'a Store,
-    /// The space there.
+    /// The space for segments. Without it, the recording stops.
     pub space: &'a dyn SpaceCheck,
+    /// The space for snapshots, which may be less. If it is lacking for long, the window shrinks.
+    pub budget: &'a dyn SpaceCheck,
     /// The cluster and the EtcdBackup, as its snapshots name them. Only those are pruned.
     pub request: &'a Request,
     /// How far back every moment stays restorable.
@@ -161,12 +164,19 @@ impl Recorder<'_> {
         );
         let mut end = self.stored_end(&tag).await?;
         let record = async {
+            let mut pause = RETRY_INTERVAL;
             loop {
-                match self.watch(cluster, &tag, &mut end).await {
-                    Stop::Failed(error) => self.tell(Notice::Failed(&error)),
+                let before = end.time;
+                let error = match self.watch(cluster, &tag, &mut end).await {
+                    Stop::Failed(error) => error,
                     Stop::Diverged(revision) => return revision,
-                }
-                sleep(RETRY_INTERVAL).await;
+                };
+                self.tell(Notice::Failed(&error));
+                // While the store fails, each attempt makes etcd send the same revisions again.
+                let is_repeated =
+                    end.time == before && error.reason() != FailureReason::SourceUnavailable;
+                pause = if is_repeated { LONGEST_RETRY.min(pause * 2) } else { RETRY_INTERVAL };
+                sleep(pause).await;
             }
         };
         tokio::select! {
@@ -270,6 +280,10 @@ impl Recorder<'_> {
         cluster: ClusterId,
         end: &End,
     ) -> Result<(EtcdClient, Changes, i64), Stop> {
+        if let Err(error) = self.space.check(0) {
+            self.state.due.notify_one();
+            return Err(Error::NoSpace(error).into());
+        }
         let (etcd, _, current) = self.source(Some(cluster)).await?;
         if current < end.revision {
             return Err(Stop::Diverged(end.revision));
@@ -387,7 +401,11 @@ impl Open {
     }
 
     fn close(&mut self) -> Result<(), Error> {
-        let slow = |_| Error::Source("the store is too slow, so the watch was cancelled".into());
+        let slow = |_| Error::Store {
+            operation: "the watch was cancelled".into(),
+            message: "the store is too slow".into(),
+            reason: FailureReason::StoreUnavailable,
+        };
         let slot = self.queue.try_reserve().map_err(slow)?;
         let segment = &mut self.pending.segment;
         segment.until = (self.clock)().max(segment.until);

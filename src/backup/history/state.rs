@@ -35,6 +35,16 @@ struct Known {
     /// The number of snapshots that the owner has announced.
     announced: u64,
     shortened_until: Timestamp,
+    /// Since when there has been too little space.
+    short_since: Option<Timestamp>,
+}
+
+impl Known {
+    /// Whether the last window has ended, although segments are being stored.
+    fn is_after_gap(&self) -> bool {
+        let last = self.listed.as_ref().and_then(|listed| listed.windows.last());
+        last.is_some_and(|it| self.needs_snapshot && it.until < self.stored_at)
+    }
 }
 
 struct Listed {
@@ -81,6 +91,13 @@ impl State {
         if known.announced == announced {
             (known.listed, known.needs_snapshot) = (Some(listed), needs_snapshot);
         }
+    }
+
+    /// For how long there has been too little space.
+    pub(super) fn short_for(&self, is_short: bool, now: Timestamp) -> Duration {
+        let since = &mut self.known().short_since;
+        *since = since.or(Some(now)).filter(|_| is_short);
+        now.since(since.unwrap_or(now))
     }
 
     pub(super) fn shortened(&self, until: Timestamp) {
@@ -134,6 +151,10 @@ impl State {
             let hangs = || (FailureReason::StoreUnavailable, "the store does not respond".into());
             let (reason, message) = known.failure.clone().unwrap_or_else(hangs);
             (next.reason, next.message) = (reason.to_string(), message);
+        } else if known.is_after_gap() {
+            next.reason = FailureReason::NoSnapshot.to_string();
+            next.message =
+                "the changes since a gap can be restored only once there is a new snapshot".into();
         } else if known.listed.is_none() && !last.time.is_empty() {
             return last.clone();
         }
@@ -198,6 +219,19 @@ mod tests {
         reports.dedup();
         let shown = reports.iter().map(|it| (it.windows[0].last_revision, it.message.as_str()));
         assert_eq!(Vec::from_iter(shown), [(1000, ""), (1300, ""), (1400, "at 1435")]);
+    }
+
+    #[test]
+    fn a_window_that_a_gap_has_ended_does_not_reach_the_present() {
+        let state = State::new(at(2000));
+        let window = Window { tag: "a".into(), first: 1, last: 1000, from: at(1), until: at(1000) };
+        store(&state, 2005);
+        state.listed(0, &Catalog::default(), true);
+        state.known().listed = Some(Listed { windows: vec![window], snapshots: 1, bytes: 1 });
+        assert_eq!(
+            state.report(&Recording::default(), at(2006)).times(at(2006)),
+            [(at(1), at(1000))]
+        );
     }
 
     #[test]

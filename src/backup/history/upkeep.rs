@@ -30,6 +30,10 @@ const LEAST_CHANGE: u64 = 64 << 20;
 const PERIODS: [Duration; 2] = [Duration::from_secs(3600), Duration::from_secs(60)];
 /// The most bytes of the segments that are merged into one, in memory.
 const MERGED_BYTES: u64 = 8 << 20;
+/// The window shrinks this much before the space runs out.
+const HEADROOM_BYTES: u64 = 128 << 20;
+/// An image pull, a restore or an undelete needs space for less than this time.
+const SHORTAGE: Duration = Duration::from_secs(600);
 
 impl Recorder<'_> {
     /// Takes the snapshots that are needed, for an owner that has no other way to take them.
@@ -50,7 +54,7 @@ impl Recorder<'_> {
         let id = format!("{}-{}", self.request.id, now.as_millis());
         let request = Request { id, ..self.request.clone() };
         let (etcd, ..) = self.source(request.cluster_id).await?;
-        let taken = take(&etcd, self.store, self.space, &request, now, &progress).await?;
+        let taken = take(&etcd, self.store, self.budget, &request, now, &progress).await?;
         self.state.snapshot_taken();
         self.tell(Notice::BackedUp(&taken.name));
         // This removes only what was left unfinished long ago.
@@ -76,7 +80,7 @@ impl Recorder<'_> {
         let mut own = self.own(tag).await?;
         let is_due = is_backup_due(&own, tag, self.window, now);
         let last = own.backups.last().filter(|_| is_due);
-        let room = last.map_or(0, |it| it.manifest.db_bytes) + MERGED_BYTES;
+        let room = last.map_or(0, |it| it.manifest.db_bytes) + HEADROOM_BYTES;
         // A store that refuses deletions is still recorded into.
         let pruned = self.prune(&mut own, room, now).await;
         self.state.listed(announced, &own, is_due);
@@ -100,11 +104,15 @@ impl Recorder<'_> {
     /// Removes what has left the window, and then its oldest part until there is room for so many
     /// bytes. The newest snapshot of each lineage and the segments after it always stay.
     async fn prune(&self, own: &mut Catalog, room: u64, now: Timestamp) -> Result<(), Error> {
+        let missing = self.budget.check(room).err().map(|error| error.missing());
+        let is_lasting = self.state.short_for(missing.is_some(), now) >= SHORTAGE;
+        // If something else has filled the disk, giving up the window would not help.
+        let may_shrink = is_lasting && missing.is_some_and(|bytes| bytes <= own.removable_bytes());
         for base in own.backups.clone() {
             let tag = tag_of(&base.manifest);
             let previous = own.backups_of(&tag).rfind(|it| it.name < base.name).cloned();
             let is_needed = previous.filter(|_| now.since(reached(&base)) < self.window);
-            if is_needed.is_some() && self.space.check(room).is_ok() {
+            if is_needed.is_some() && (!may_shrink || self.budget.check(room).is_ok()) {
                 continue;
             }
             self.remove_before(own, &tag, &base).await?;
@@ -182,6 +190,20 @@ impl Recorder<'_> {
             self.store.delete(&part.name()).await?;
         }
         Ok(())
+    }
+}
+
+impl Catalog {
+    /// The size of all that precedes the newest snapshot of its lineage.
+    fn removable_bytes(&self) -> u64 {
+        let newest = |tag: &str| self.backups_of(tag).next_back();
+        let is_older = |it: &&Backup| newest(&tag_of(&it.manifest)) != Some(*it);
+        let snapshots = self.backups.iter().filter(is_older).map(|it| it.manifest.bytes);
+        let is_before =
+            |it: &Segment| newest(&it.tag).is_some_and(|base| it.last <= base.manifest.revision);
+        snapshots
+            .chain(self.segments.iter().filter(|(it, _)| is_before(it)).map(|(_, bytes)| *bytes))
+            .sum()
     }
 }
 

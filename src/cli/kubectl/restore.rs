@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::backup::Bucket;
+use etcd_operator_api::backup::{Bucket, restorable};
 use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdRestore};
@@ -206,7 +206,13 @@ fn restore_spec(
         (Some(path), _) => path.to_owned(),
         _ if !recordings.is_empty() => {
             check_reported(recordings, moment, now, &zone).map_err(KubectlError::Moment)?;
-            format!("{} of {name}", moment.describe(&zone))
+            let end = restorable(recordings, now).last().map_or(now, |(_, until)| *until);
+            match moment {
+                Moment::Latest => {
+                    format!("the last moment of {name} ({} old)", age(&end.to_string(), now))
+                }
+                _ => format!("{} of {name}", moment.describe(&zone)),
+            }
         }
         _ if to.is_some() => return Err(KubectlError::NotContinuous(name)),
         (None, Some(taken)) => {

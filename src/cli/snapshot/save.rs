@@ -127,7 +127,17 @@ impl Save {
             _ => errln!("{notice}"),
         };
         let (state, clock) = (&State::new(clock::now()), clock::now);
-        let recorder = Recorder { connect, store, space, request, window, clock, state, notify };
+        let recorder = Recorder {
+            connect,
+            store,
+            space,
+            budget: space,
+            request,
+            window,
+            clock,
+            state,
+            notify,
+        };
         tokio::select! {
             Err(error) = recorder.run() => Err(error.into()),
             never = recorder.take_snapshots() => match never {},

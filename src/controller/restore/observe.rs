@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::slice::from_ref;
 use std::time::Duration;
 
-use etcd_operator_api::backup::Bucket;
+use etcd_operator_api::backup::{Bucket, Recording};
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::{RestoreReport, RestoreStep};
@@ -24,6 +24,9 @@ use crate::mode;
 use crate::objects::Request;
 use crate::stores::{self, StoreError};
 
+/// Copies that stopped together end within this time of each other.
+const SAME_END: Duration = Duration::from_secs(10);
+
 pub(super) async fn restore(context: &Context, name: &str) -> Result<Option<EtcdRestore>> {
     context.restores().get_opt(name).await.map_err(api_error("reading an EtcdRestore"))
 }
@@ -35,7 +38,7 @@ pub(super) async fn locations_in_store(
     bucket: Bucket,
     cluster: &EtcdCluster,
 ) -> Result<Vec<Location>, StoreError> {
-    let url = stores::find_backup(context, bucket, restore.spec.to.as_deref(), cluster).await?;
+    let url = stores::find_backup(context, bucket, restore, cluster).await?;
     let location = |member: plan::Member| Location { node: member.node, path: url.clone() };
     Ok(members(cluster).into_iter().map(location).collect())
 }
@@ -60,7 +63,12 @@ pub(super) async fn locations_on_nodes(
             let has_it = check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok();
             Reverse((has_it, copy.times(now).last().map(|(_, until)| *until)))
         });
-        let copies = status.recordings.into_iter();
+        // If the node with the last moment is down, an older one must not take its place.
+        let end = |copy: &Recording| copy.times(now).last().map(|(_, until)| *until);
+        let last = status.recordings.first().and_then(end);
+        let is_as_good =
+            |it: &Recording| moment != Moment::Latest || end(it).map(|it| it + SAME_END) >= last;
+        let copies = status.recordings.into_iter().filter(is_as_good);
         return Ok(copies.map(|it| Location { node: NodeName(it.node), path: it.path }).collect());
     }
     let copies = status.newest.into_iter();

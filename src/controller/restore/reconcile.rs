@@ -75,16 +75,14 @@ async fn advance(
         return Status::abandoned(&Failure::MemberGone, active).write(context, restore).await;
     };
     let status = match observe::active(restore, cluster, active, &member, clock::now()).decide() {
-        Step::Verify => {
-            match stores::sign_restore(context, &restore.spec, cluster, &active.path).await {
-                Ok(remote) => {
-                    apply::request_verification(context, restore, cluster, active, &member, remote)
-                        .await?;
-                    Status::pending(Pending::Verification)
-                }
-                Err(error) => Status::store_unavailable(&error),
+        Step::Verify => match stores::sign_restore(context, restore, cluster, &active.path).await {
+            Ok(remote) => {
+                apply::request_verification(context, restore, cluster, active, &member, remote)
+                    .await?;
+                Status::pending(Pending::Verification)
             }
-        }
+            Err(error) => Status::store_unavailable(&error),
+        },
         Step::ScaleIn => {
             apply::record_verified(context, cluster, active).await?;
             Status::scaling_in()

@@ -2,28 +2,53 @@
 
 use etcd_operator_api::backup::Bucket;
 use etcd_operator_api::member::{RemoteBackup, RemoteChain};
+use etcd_operator_api::restore::ANOTHER_CLUSTER;
+use etcd_operator_api::{EtcdCluster, EtcdRestore};
 use etcd_operator_backup::history::{Catalog, Chain, Moment, TimeZone, despite_merges};
 use etcd_operator_backup::{Error, Store};
 use etcd_operator_client::clock;
+use etcd_operator_types::names::OVERRULE;
+use kube::ResourceExt as _;
 
 use super::{SIGNED_FOR, StoreError, configure, open, sign};
 use crate::context::Context;
 
-/// What a prefix holds of the EtcdCluster with this UID. Others may share it.
-pub(super) async fn catalog(store: &Store, uid: &str) -> Result<Catalog, Error> {
-    Ok(Catalog::of(store).await?.only(|manifest| manifest.cluster_uid == uid))
+/// What a prefix holds for a restore of this cluster. Others may share it, even a copy of this cluster,
+/// which has its UID.
+pub(super) async fn catalog(
+    store: &Store,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+) -> Result<Catalog, Error> {
+    let (uid, status) =
+        (cluster.uid().unwrap_or_default(), cluster.status.clone().unwrap_or_default());
+    let wants_another = restore.annotations().get(OVERRULE).is_some_and(|it| it == ANOTHER_CLUSTER);
+    Ok(Catalog::of(store).await?.only(|manifest| {
+        let is_ancestor = manifest.lineage.max(1) < status.lineage;
+        match manifest.cluster_uid == uid {
+            true => {
+                !wants_another
+                    && (is_ancestor || status.cluster_id.as_ref() == Some(&manifest.cluster_id))
+            }
+            false => wants_another,
+        }
+    }))
 }
 
 /// Signs what a node needs to restore a moment.
 pub(crate) async fn sign_moment(
     context: &Context,
     prefix: &Bucket,
-    uid: &str,
-    to: &str,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
 ) -> Result<RemoteBackup, StoreError> {
-    let (store, moment) = (&open(context, prefix).await?, Moment::from_api(to)?);
+    let (store, moment) = (
+        &open(context, prefix).await?,
+        Moment::from_api(restore.spec.to.as_deref().unwrap_or_default())?,
+    );
     let (chain, bundle) = despite_merges(|| async move {
-        let chains = catalog(store, uid).await?.chains(store, moment, &TimeZone::UTC).await?;
+        let chains =
+            catalog(store, restore, cluster).await?.chains(store, moment, &TimeZone::UTC).await?;
         let none = || Error::Config("no snapshot leads to that moment".into());
         let chain = chains.into_iter().next().ok_or_else(none)?;
         chain.bundle(store, clock::now()).await.map(|bundle| (chain, bundle))

@@ -160,3 +160,25 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     refuses(&history, Moment::Revision(first.revision), "before the first window");
     [second, third].iter().for_each(|state| restores(&history, state));
 }
+
+#[test]
+fn only_a_lasting_lack_of_space_shrinks_the_window() {
+    static MINUTES: AtomicU64 = AtomicU64::new(0);
+    fn clock() -> Timestamp {
+        now() + Duration::from_secs(60 * MINUTES.load(Relaxed))
+    }
+    let (cluster, history, disk) =
+        (Cluster::start(1, &[]), History::new(), Arc::new(Disk::default()));
+    for minutes in [0, 400] {
+        MINUTES.store(minutes, Relaxed);
+        history.record_with(&cluster, DAY, clock, disk.clone()).says("took the snapshot");
+    }
+    disk.0.store(true, Relaxed);
+    let recording = history.record_with(&cluster, DAY, clock, disk);
+    recording.says("the disk is full");
+    std::thread::sleep(Duration::from_secs(3));
+    assert_eq!(history.catalog().backups.len(), 2);
+    MINUTES.store(411, Relaxed);
+    recording.says("the window is shorter");
+    assert_eq!(history.catalog().backups.len(), 1);
+}

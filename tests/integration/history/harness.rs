@@ -76,6 +76,7 @@ impl History {
                 state: &history::State::new(clock()),
                 store: &store,
                 space: &*space,
+                budget: &*space,
                 request,
                 window,
                 clock,

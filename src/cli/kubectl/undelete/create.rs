@@ -6,7 +6,7 @@ use std::time::Duration;
 use kube::Client;
 use serde_json::{Value, json};
 
-use super::object::{DEFINITION, JOB, Object, is_terminating, remove, set};
+use super::object::{CLAIM, DEFINITION, JOB, Object, is_terminating, owners, remove, set};
 use super::plan::{Action, Step, is_free_for, volume_of};
 use crate::kubectl::past::resources::{Resource, create, discover, get, items, merge, text};
 use crate::output::say;
@@ -46,20 +46,38 @@ struct Creator<'a> {
 /// Prints what goes wrong, and returns how many objects were not created.
 pub(super) async fn all(client: &Client, steps: &[Step]) -> usize {
     let mut creator = Creator { client, steps, owners: HashMap::new(), resources: None };
-    let mut failed = 0;
-    for Step { object, .. } in steps.iter().filter(|step| step.action == Action::Create) {
-        if let Err(error) = creator.restore(object).await {
-            say!("{object}: not created: {error}");
-            failed += 1;
+    let (mut failed, mut without_owners) = (0, Vec::new());
+    let planned =
+        Vec::from_iter(steps.iter().filter(|it| it.action == Action::Create).map(|it| &it.object));
+    for (index, object) in planned.iter().enumerate() {
+        let is_later = |uid: &str| planned.iter().skip(index).any(|it| it.uid() == uid);
+        let is_early = owners(&object.value).any(is_later);
+        match creator.restore(object, is_early).await {
+            Ok(is_created) => without_owners.extend((is_created && is_early).then_some(object)),
+            Err(error) => {
+                say!("{object}: not created: {error}");
+                failed += 1;
+            }
+        }
+    }
+    for object in without_owners {
+        let patched = async {
+            let metadata = json!({"ownerReferences": creator.live_owners(object).await?});
+            Ok::<_, Failure>(merge(client, &object.path(), &json!({"metadata": metadata})).await?)
+        };
+        if let Err(error) = patched.await {
+            say!("{object}: created, but without its owners: {error}");
         }
     }
     failed
 }
 
 impl Creator<'_> {
-    async fn restore(&mut self, object: &Object) -> Result<(), Failure> {
+    /// Returns whether this program has created it. One that `is_early` gets its owners later.
+    async fn restore(&mut self, object: &Object, is_early: bool) -> Result<bool, Failure> {
         let mut new = object.to_create();
-        self.point_to_owners(object, &mut new).await?;
+        let references = if is_early { Vec::new() } else { self.live_owners(object).await? };
+        set(&mut new, "/metadata", "ownerReferences", references);
         if let Some((name, path)) = volume_of(object) {
             let volume = get(self.client, &path).await?.filter(|it| is_free_for(it, object));
             let volume = volume
@@ -72,14 +90,16 @@ impl Creator<'_> {
         }
         let created = self.create(object, &mut new).await;
         if has_code(&created, 409) {
-            // Its controller was quicker. Of a service account, that makes only the name.
-            match object.is("serviceaccount") {
-                true => drop(merge(self.client, &object.path(), &new).await?),
-                false => say!(
-                    "{object}: something else has created it meanwhile, and it is not overwritten"
-                ),
+            let meanwhile = "something else has created it meanwhile, and it is not overwritten";
+            if object.is("serviceaccount") && object.name() == "default" {
+                // Its controller has created only the name.
+                merge(self.client, &object.path(), &new).await?;
+            } else if ["secret", "configmap", CLAIM].iter().any(|kind| object.is(kind)) {
+                return Err(Failure::Other(format!("{meanwhile}; its data may differ")));
+            } else {
+                say!("{object}: {meanwhile}");
             }
-            return Ok(());
+            return Ok(false);
         }
         if let Err(error) = self.finish(object, &created?).await {
             say!(
@@ -87,7 +107,7 @@ impl Creator<'_> {
                 describe(&error)
             );
         }
-        Ok(())
+        Ok(true)
     }
 
     async fn create(&self, object: &Object, new: &mut Value) -> kube::Result<Value> {
@@ -138,9 +158,9 @@ impl Creator<'_> {
         Ok(())
     }
 
-    /// Gives the owner references the UIDs of the live owners. The garbage collector would delete an
+    /// Its owner references, with the UIDs of the live owners. The garbage collector would delete an
     /// object whose owners are all gone.
-    async fn point_to_owners(&mut self, object: &Object, new: &mut Value) -> Result<(), Failure> {
+    async fn live_owners(&mut self, object: &Object) -> Result<Vec<Value>, Failure> {
         let mut references = Vec::new();
         for reference in items(&object.value, "/metadata/ownerReferences") {
             let owner =
@@ -160,8 +180,7 @@ impl Creator<'_> {
                 None => say!("{object}: its owner {owner} is gone, so it no longer refers to that"),
             }
         }
-        set(new, "/metadata", "ownerReferences", references);
-        Ok(())
+        Ok(references)
     }
 
     async fn live_uid(

@@ -131,8 +131,14 @@ impl Object {
                             .text("/metadata/annotations/kubernetes.io~1config.mirror")
                             .is_empty()
                 }
-                "endpointslice.discovery.k8s.io" | "resourceclaim.resource.k8s.io" | JOB => {
+                "endpointslice.discovery.k8s.io" | "resourceclaim.resource.k8s.io" => {
                     has_controller
+                }
+                // Another owner would take a missing Job for one that has yet to run.
+                JOB => {
+                    has_controller
+                        && (!self.has_finished()
+                            || self.text("/metadata/ownerReferences/0/kind") == "CronJob")
                 }
                 // Those without replicas are what `kubectl rollout undo` needs.
                 "replicaset.apps" => {
@@ -167,12 +173,17 @@ impl Object {
 
     /// How it will differ from what it was.
     pub(super) fn note(&self) -> &'static str {
+        let is_custom =
+            self.resource.group.contains('.') && !self.resource.group.ends_with(".k8s.io");
         match self.resource.singular().as_str() {
             JOB if self.has_finished() => "it had finished, and does not run again",
             JOB => "it had not finished, and starts again",
             CLAIM if !self.text("/spec/volumeName").is_empty() => "it is bound to its volume again",
             "serviceaccount" => "its earlier tokens stay invalid",
             _ if self.is_token() => "it gets a new token",
+            _ if is_custom && self.value.get("status").is_some() => {
+                "its status may be lost, so its operator may act again"
+            }
             _ => "",
         }
     }

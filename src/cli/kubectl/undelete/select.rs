@@ -79,7 +79,7 @@ pub(super) async fn at(
             .filter(|it| uids.contains(&*it.uid))
             .map(|it| ((it.resource.singular(), &it.namespace), it.resource)),
     );
-    let mut objects = Vec::new();
+    let mut objects: Vec<Object> = Vec::new();
     for ((_, namespace), resource) in places {
         let keep = |value: Value| {
             let object = Object { resource: resource.clone(), value };
@@ -89,6 +89,17 @@ pub(super) async fn at(
         };
         let selection = Selection { namespace, only_metadata: false, ..selection };
         objects.extend(resource.list(&past.client, selection, keep).await.map_err(failed)?);
+    }
+    // What belongs only to objects that are created anew is created anew too.
+    loop {
+        let kept = BTreeSet::from_iter(objects.iter().map(|it| it.uid().to_owned()));
+        let is_skipped = |uid: &str| uids.contains(uid) && !kept.contains(uid);
+        objects.retain(|it| {
+            object::owners(&it.value).next().is_none() || !object::owners(&it.value).all(is_skipped)
+        });
+        if objects.len() == kept.len() {
+            break;
+        }
     }
     Ok(Selected { objects: in_order(objects), unreadable })
 }
@@ -125,12 +136,16 @@ fn with_dependents<'a>(entries: &'a [Entry<'_>]) -> BTreeSet<&'a str> {
     }
 }
 
-/// Sorts by rank, but each owner comes before its dependents.
+/// Sorts by rank, and within a rank each owner comes before its dependents. A Secret or a claim comes
+/// before an owner whose controller would create an empty one.
 fn in_order(mut objects: Vec<Object>) -> Vec<Object> {
     fn visit(uid: &str, rest: &mut BTreeMap<String, Object>, sorted: &mut Vec<Object>) {
         let Some(object) = rest.remove(uid) else { return };
         for owner in items(&object.value, "/metadata/ownerReferences") {
-            visit(text(owner, "/uid"), rest, sorted);
+            let uid = text(owner, "/uid");
+            if rest.get(uid).is_some_and(|owner| owner.rank() == object.rank()) {
+                visit(uid, rest, sorted);
+            }
         }
         sorted.push(object);
     }
