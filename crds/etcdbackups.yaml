@@ -42,7 +42,7 @@ spec:
     name: v1beta2
     schema:
       openAPIV3Schema:
-        description: EtcdBackup takes backups of an EtcdCluster, once or on a schedule, and stores them on nodes or in an object store. Deleting an EtcdBackup does not delete its backups.
+        description: EtcdBackup takes backups of an EtcdCluster, once, on a schedule or continuously, and stores them on nodes or in an object store. Deleting an EtcdBackup does not delete its backups.
         properties:
           spec:
             description: 'Specification of the backup: the cluster, the schedule, the storage and the retention.'
@@ -87,7 +87,9 @@ spec:
                 - path
                 type: object
               backupPolicy:
-                description: Schedule and retention of the backups. If unset, a single backup is taken immediately.
+                description: |-
+                  Schedule and retention of the backups. Without this and `continuous`, a single backup is
+                  taken immediately.
                 nullable: true
                 properties:
                   backupIntervalInSecond:
@@ -166,6 +168,23 @@ spec:
                 x-kubernetes-validations:
                 - message: 'spec.clusterName: must be the name of an EtcdCluster in this namespace'
                   rule: self.size() <= 40
+              continuous:
+                description: |-
+                  Records every change within ten seconds, so that any moment of a window can be restored.
+                  Snapshots are taken and deleted as the window requires.
+                nullable: true
+                properties:
+                  windowInSecond:
+                    default: 86400
+                    description: |-
+                      How far back every moment stays restorable, in seconds, from 600 to 2678400 (31 days).
+                      Defaults to 86400. On nodes the window is shorter while disk space is low.
+                    format: int64
+                    type: integer
+                    x-kubernetes-validations:
+                    - message: 'spec.continuous.windowInSecond: must be 600 to 2678400; a day is 86400'
+                      rule: self >= 600 && self <= 2678400
+                type: object
               etcdEndpoints:
                 description: |-
                   Alternative to `clusterName`, for compatibility with coreos/etcd-operator: URLs of the
@@ -328,7 +347,9 @@ spec:
                 type: string
               suspend:
                 default: false
-                description: Prevents new backups from starting while true. A backup in progress still finishes.
+                description: |-
+                  Prevents new backups from starting while true, and stops a continuous one. A snapshot in
+                  progress still finishes.
                 type: boolean
             type: object
             x-kubernetes-validations:
@@ -344,6 +365,10 @@ spec:
               rule: (has(self.clusterName) && self.clusterName != '') || (has(self.etcdEndpoints) && self.etcdEndpoints.size() > 0)
             - message: 'spec.clusterName: cannot be changed, because the existing backups belong to that cluster; create another EtcdBackup'
               rule: '!has(oldSelf.clusterName) || oldSelf.clusterName == '''' || (has(self.clusterName) && self.clusterName == oldSelf.clusterName)'
+            - message: 'spec.continuous: its window decides when snapshots are taken and deleted, so spec.backupPolicy may have only timeoutInSecond; use another EtcdBackup for a schedule'
+              rule: '!has(self.continuous) || !has(self.backupPolicy) || !(has(self.backupPolicy.schedule) || has(self.backupPolicy.backupIntervalInSecond) || has(self.backupPolicy.maxBackups) || has(self.backupPolicy.maxAgeInSecond))'
+            - message: 'spec.continuous: cannot be added or removed, because the other retention would delete the existing backups; create another EtcdBackup'
+              rule: has(self.continuous) == has(oldSelf.continuous)
           status:
             description: Observed state of the backups.
             nullable: true
@@ -509,6 +534,81 @@ spec:
               reason:
                 description: Machine-readable result of the last run, in CamelCase.
                 type: string
+              recordings:
+                description: The copies of a continuous backup, and what each can restore.
+                items:
+                  description: |-
+                    State of one copy of a continuous backup. While nothing but its end and its size change, it is
+                    updated every five minutes.
+                  properties:
+                    bytes:
+                      default: 0
+                      description: Size of the snapshots and of the changes in bytes.
+                      format: int64
+                      type: integer
+                    message:
+                      description: Human-readable explanation of that failure, or of a failure to merge or delete old changes.
+                      type: string
+                    name:
+                      description: Name of the EtcdBackup.
+                      type: string
+                    needsSnapshot:
+                      description: Whether a new snapshot is due.
+                      type: boolean
+                    node:
+                      description: Name of the node that stores the copy. Empty if the copy is in an object store.
+                      type: string
+                    path:
+                      description: Directory of the copy on the node, or its URL in an object store.
+                      type: string
+                    reason:
+                      description: Machine-readable reason why changes are not being stored, in CamelCase.
+                      type: string
+                    shortened:
+                      description: Whether the window is shorter than requested, because old data was deleted to free space.
+                      type: boolean
+                    snapshots:
+                      default: 0
+                      description: Number of snapshots in the copy.
+                      format: int64
+                      type: integer
+                    time:
+                      description: Time of this report, in RFC 3339 format.
+                      type: string
+                    windows:
+                      description: |-
+                        The times in which every moment can be restored, oldest first; at most the last 20. The last
+                        one goes on growing unless `reason` is set.
+                      items:
+                        description: A time in which every moment can be restored.
+                        properties:
+                          firstRevision:
+                            description: Its first revision.
+                            format: int64
+                            type: integer
+                          from:
+                            description: Its start, in RFC 3339 format.
+                            type: string
+                          lastRevision:
+                            description: Its last revision.
+                            format: int64
+                            type: integer
+                          until:
+                            description: Its end, in RFC 3339 format.
+                            type: string
+                        required:
+                        - firstRevision
+                        - from
+                        - lastRevision
+                        - until
+                        type: object
+                      type: array
+                  required:
+                  - name
+                  - path
+                  - time
+                  type: object
+                type: array
               run:
                 description: The run in progress, if any.
                 nullable: true

@@ -192,6 +192,22 @@ spec:
                           Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the
                           public root CAs.
                         type: string
+                      chain:
+                        description: |-
+                          For a continuous backup: the snapshot and the changes that lead to the moment of a restore, or
+                          to the backup of a restore test.
+                        nullable: true
+                        properties:
+                          changes:
+                            description: Signed URL of the changes.
+                            type: string
+                          snapshot:
+                            description: Signed URL of the snapshot.
+                            type: string
+                        required:
+                        - changes
+                        - snapshot
+                        type: object
                       dbBytes:
                         description: Size of the uncompressed snapshot in bytes.
                         format: int64
@@ -327,6 +343,27 @@ spec:
                 required:
                 - id
                 type: object
+              recordings:
+                description: Requests to record every change of the cluster on this node.
+                items:
+                  description: Request to record every change of the cluster on a node.
+                  properties:
+                    clusterUID:
+                      description: The `metadata.uid` of the EtcdCluster.
+                      type: string
+                    name:
+                      description: Name of the EtcdBackup.
+                      type: string
+                    windowSeconds:
+                      description: How far back every moment stays restorable, in seconds.
+                      format: int64
+                      type: integer
+                  required:
+                  - clusterUID
+                  - name
+                  - windowSeconds
+                  type: object
+                type: array
               relay:
                 description: |-
                   The node's relay, the proxy through which its API server reaches etcd. Set only for the
@@ -412,6 +449,22 @@ spec:
                           Certificates of the CAs that sign the store's certificate, in PEM format. Defaults to the
                           public root CAs.
                         type: string
+                      chain:
+                        description: |-
+                          For a continuous backup: the snapshot and the changes that lead to the moment of a restore, or
+                          to the backup of a restore test.
+                        nullable: true
+                        properties:
+                          changes:
+                            description: Signed URL of the changes.
+                            type: string
+                          snapshot:
+                            description: Signed URL of the snapshot.
+                            type: string
+                        required:
+                        - changes
+                        - snapshot
+                        type: object
                       dbBytes:
                         description: Size of the uncompressed snapshot in bytes.
                         format: int64
@@ -429,6 +482,11 @@ spec:
                     - dbSha256
                     - url
                     type: object
+                  to:
+                    description: |-
+                      The moment to restore if `path` is the directory of a continuous backup: a revision or a time
+                      in RFC 3339 format. Defaults to the last one.
+                    type: string
                 required:
                 - id
                 - path
@@ -1449,6 +1507,81 @@ spec:
                 required:
                 - image
                 type: object
+              recordings:
+                description: State of the continuous backups requested in `spec.recordings`.
+                items:
+                  description: |-
+                    State of one copy of a continuous backup. While nothing but its end and its size change, it is
+                    updated every five minutes.
+                  properties:
+                    bytes:
+                      default: 0
+                      description: Size of the snapshots and of the changes in bytes.
+                      format: int64
+                      type: integer
+                    message:
+                      description: Human-readable explanation of that failure, or of a failure to merge or delete old changes.
+                      type: string
+                    name:
+                      description: Name of the EtcdBackup.
+                      type: string
+                    needsSnapshot:
+                      description: Whether a new snapshot is due.
+                      type: boolean
+                    node:
+                      description: Name of the node that stores the copy. Empty if the copy is in an object store.
+                      type: string
+                    path:
+                      description: Directory of the copy on the node, or its URL in an object store.
+                      type: string
+                    reason:
+                      description: Machine-readable reason why changes are not being stored, in CamelCase.
+                      type: string
+                    shortened:
+                      description: Whether the window is shorter than requested, because old data was deleted to free space.
+                      type: boolean
+                    snapshots:
+                      default: 0
+                      description: Number of snapshots in the copy.
+                      format: int64
+                      type: integer
+                    time:
+                      description: Time of this report, in RFC 3339 format.
+                      type: string
+                    windows:
+                      description: |-
+                        The times in which every moment can be restored, oldest first; at most the last 20. The last
+                        one goes on growing unless `reason` is set.
+                      items:
+                        description: A time in which every moment can be restored.
+                        properties:
+                          firstRevision:
+                            description: Its first revision.
+                            format: int64
+                            type: integer
+                          from:
+                            description: Its start, in RFC 3339 format.
+                            type: string
+                          lastRevision:
+                            description: Its last revision.
+                            format: int64
+                            type: integer
+                          until:
+                            description: Its end, in RFC 3339 format.
+                            type: string
+                        required:
+                        - firstRevision
+                        - from
+                        - lastRevision
+                        - until
+                        type: object
+                      type: array
+                  required:
+                  - name
+                  - path
+                  - time
+                  type: object
+                type: array
               relay:
                 description: State of the node's relay. Absent if the node has none and none is requested.
                 nullable: true

@@ -152,8 +152,8 @@ spec:
                   backupName:
                     default: ''
                     description: |-
-                      Name of an EtcdBackup whose newest backup is restored. Mutually exclusive with `nodeName`
-                      and `path`.
+                      Name of an EtcdBackup whose newest backup is restored, or the moment `spec.to`. Mutually
+                      exclusive with `nodeName` and `path`.
                     type: string
                   nodeName:
                     default: ''
@@ -249,6 +249,16 @@ spec:
                 required:
                 - path
                 type: object
+              to:
+                description: |-
+                  The moment of a continuous backup to restore: a revision, or a time in RFC 3339 format such
+                  as `2026-12-27T09:40:00Z`. Defaults to its last one. The backup is named by `node.backupName`,
+                  or by a path without a file name.
+                nullable: true
+                type: string
+                x-kubernetes-validations:
+                - message: 'spec.to: must be a revision in quotes, or a time such as 2026-12-27T09:40:00Z'
+                  rule: self.size() <= 40 && self.matches('^([1-9][0-9]{0,17}|[0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9.]{2,12}(Z|[+-][0-9]{2}:[0-9]{2}))$')
             required:
             - etcdCluster
             type: object
@@ -261,6 +271,8 @@ spec:
               rule: has(self.abs) == (self.backupStorageType == 'ABS')
             - message: 'spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise'
               rule: has(self.gcs) == (self.backupStorageType == 'GCS')
+            - message: 'spec.to: a file has only one moment; name the EtcdBackup, or the directory or prefix of a continuous backup'
+              rule: '!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : '''').endsWith(''.db.zst'')'
           status:
             description: |-
               Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this
