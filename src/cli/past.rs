@@ -78,7 +78,9 @@ pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
         }
         Source::Member => {
             let order = files::read::<Order>(&paths.order())?.ok_or("this node has no member")?;
-            let etcd = EtcdClient::new(&order.etcd.client_url, &Tls::read(&paths.pki())?).await?;
+            let tls =
+                Tls::read(&paths.pki()).map_err(|it| format!("no client certificate: {it}"))?;
+            let etcd = EtcdClient::new(&order.etcd.client_url, &tls).await?;
             (Staged::of_member(&etcd, work, space).await?, request.question)
         }
     };

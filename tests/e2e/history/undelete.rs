@@ -17,7 +17,11 @@ fn run(fixture: &Fixture, line: &str) -> String {
 }
 
 fn get(fixture: &Fixture, object: &str) -> Value {
-    serde_json::from_str(&run(fixture, &format!("get {object} -n shop -o json"))).unwrap()
+    serde_json::from_str(&run(
+        fixture,
+        &format!("get {object} -n shop -o json --show-managed-fields"),
+    ))
+    .unwrap()
 }
 
 fn encrypted_cluster() -> Fixture {

@@ -64,7 +64,9 @@ impl History {
                         true => {}
                     }
                 }
-                rows.push(row);
+                // An update may change nothing but the field managers.
+                let is_empty = old.is_some() && new.is_some() && row.fields.is_empty();
+                rows.extend((!is_empty).then_some(row));
                 old = new;
             }
             Ok((rows, past.answer.since))

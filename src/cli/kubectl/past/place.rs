@@ -59,6 +59,8 @@ impl Place {
         for (node, source) in sources {
             let on_node =
                 ListParams::default().fields(&format!("spec.nodeName={node},status.phase=Running"));
+            // A temporary API server is no model for another.
+            let on_node = on_node.labels("app.kubernetes.io/component!=past");
             let mut pods = Vec::new();
             for namespace in std::collections::BTreeSet::from([&*namespace, "kube-system"]) {
                 let listed =

@@ -45,7 +45,7 @@ pub(super) fn manifest(
     };
     let mut volumes = vec![json!({"name": "work", "emptyDir": {}})];
     let agent = place.agent.containers.first().cloned().unwrap_or_default();
-    let mounts = borrow(&place.agent, "agent", |volume| volume.name == "operator", &mut volumes);
+    let mounts = borrow(&place.agent, "agent", |volume| volume.host_path.is_some(), &mut volumes);
     let mut prepare = container(PREPARE, agent.image.as_deref(), "1Gi", mounts);
     // Kubernetes would expand a `$(NAME)`.
     let question =
@@ -177,7 +177,7 @@ fn api_server_command(place: &Place) -> Vec<String> {
         "--authorization-mode=ABAC".into(),
         format!("--authorization-policy-file={WORK}/policy.json"),
         "--service-account-issuer=https://past.invalid".into(),
-        format!("--service-account-key-file={WORK}/tls.key"),
+        format!("--service-account-key-file={WORK}/tls.crt"),
         format!("--service-account-signing-key-file={WORK}/tls.key"),
         "--disable-admission-plugins=MutatingAdmissionWebhook,ValidatingAdmissionWebhook,ValidatingAdmissionPolicy".into(),
         "--enable-priority-and-fairness=false".into(),

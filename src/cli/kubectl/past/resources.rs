@@ -6,6 +6,7 @@ use serde_json::Value;
 const DISCOVERY: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 const METADATA: &str = "application/json;g=meta.k8s.io;v=v1;as=PartialObjectMetadataList";
 const JSON: &str = "application/json";
+const MANAGER: &str = "fieldManager=kubectl-etcd-undelete";
 const PAGE: u32 = 250;
 
 /// A resource whose objects can be listed and created.
@@ -188,7 +189,12 @@ pub(in crate::kubectl) async fn create(
     path: &str,
     object: &Value,
 ) -> kube::Result<Value> {
-    send(client, http::Request::post(path).header("content-type", JSON), Some(object)).await
+    send(
+        client,
+        http::Request::post(format!("{path}?{MANAGER}")).header("content-type", JSON),
+        Some(object),
+    )
+    .await
 }
 
 pub(in crate::kubectl) async fn merge(
@@ -196,6 +202,7 @@ pub(in crate::kubectl) async fn merge(
     path: &str,
     patch: &Value,
 ) -> kube::Result<Value> {
-    let request = http::Request::patch(path).header("content-type", "application/merge-patch+json");
+    let request = http::Request::patch(format!("{path}?{MANAGER}"))
+        .header("content-type", "application/merge-patch+json");
     send(client, request, Some(patch)).await
 }
