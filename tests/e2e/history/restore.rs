@@ -62,7 +62,7 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             (state >> 56) as u8
         };
-        for _ in 0..70 {
+        for _ in 0..90 {
             let value = Vec::from_iter(std::iter::repeat_with(&mut random).take(1_000_000));
             etcd.put("ballast", value, Duration::from_secs(30)).await.unwrap();
         }
