@@ -14,7 +14,8 @@ fn latency_with_a_slow_disk_under_the_leader() {
     let fixture = Fixture::adopted(3);
     let slow = &fixture.bed.options().all()[1];
     let steady = || fixture.under_workload(None, RATE, || sleep(Duration::from_secs(10)));
-    for delay in [50, 200, 400] {
+    let delays = std::env::var("DELAYS").unwrap_or_else(|_| "50 200 400".into());
+    for delay in delays.split(' ').map(|it| it.parse().expect("DELAYS has milliseconds")) {
         // A restarted controller has no cooldown.
         [0, 2].into_iter().for_each(|replicas| fixture.scale_controllers(replicas));
         fixture.wait_for("DisksFast", LIMIT);
@@ -27,10 +28,13 @@ fn latency_with_a_slow_disk_under_the_leader() {
             fixture.until("the leadership moves", LIMIT, || fixture.leader() != slow.name);
             seconds = started.elapsed().as_secs_f32();
         });
-        let after = steady();
+        // The requests that have queued up are answered first.
+        let (backlog, after) = (steady(), steady());
         println!(
-            "== {delay} ms, moved after {seconds:.0} s\n  before: {before}\n  until then: {during}\n  after: {after}"
+            "== {delay} ms, moved after {seconds:.0} s\n  before: {before}\n  until then: {during}\n  next 10 s: {backlog}\n  after: {after}"
         );
-        assert!([before, during, after].iter().all(|report| report.discrepancies.is_empty()));
+        assert!(
+            [before, during, backlog, after].iter().all(|report| report.discrepancies.is_empty())
+        );
     }
 }
