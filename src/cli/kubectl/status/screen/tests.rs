@@ -244,8 +244,8 @@ Warnings:
 - agent on cp1: NodeFiles: /etc/kubernetes/manifests: read-only file system
 - API server on cp1: does not list https://10.0.0.3:2379: set its --etcd-servers to the value in \
 ConfigMap kube-etcd-endpoints, one API server at a time
-- client certificate of cp1: EtcdCertificateExpires: expires at 2026-01-21T00:00:00.000Z and \
-should have been renewed by now
+- client certificate of cp1: EtcdCertificateExpires: expires at 2026-01-21T00:00:00.000Z; see \
+docs/runbooks/certificates-expired.md
 - backup: none exists; take one with `kubectl etcd backup`, or see docs/backup.md for schedules
 - EtcdBackup nightly: NoRoom: cp1: NoRoom: 2 GiB are missing
 ";
