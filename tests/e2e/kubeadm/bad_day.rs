@@ -136,10 +136,11 @@ fn what_fills_an_adopted_database_is_named_while_nothing_can_be_written() {
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];
     fixture.adopt(&["--allow-pause"]);
+    let prefix = "/registry/example.com/reports/shop/";
     let fill = |numbers: std::ops::Range<usize>| {
         fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
             for number in numbers {
-                let key = format!("/registry/example.com/reports/shop/{number}");
+                let key = format!("{prefix}{number}");
                 if etcd.put(&key, vec![b'x'; 1_000_000], Duration::from_secs(30)).await.is_err() {
                     return true;
                 }
@@ -155,10 +156,9 @@ fn what_fills_an_adopted_database_is_named_while_nothing_can_be_written() {
     let top = "reports.example.com in namespace shop";
     // The operator frees the unused pages at the first alarm, so the database is filled again.
     fixture.until("DatabaseFull names it", LIMIT, || {
-        let stored = "/registry/example.com/reports/shop/";
-        let count = ["get", stored, "--prefix", "--keys-only"];
-        let keys = fixture.bed.etcdctl(&fixture.endpoints()[0], &count);
-        let Ok(first) = keys.map(|keys| keys.matches(stored).count()) else { return false };
+        let list = ["get", prefix, "--prefix", "--keys-only"];
+        let keys = fixture.bed.etcdctl(&fixture.endpoints()[0], &list);
+        let Ok(first) = keys.map(|keys| keys.matches(prefix).count()) else { return false };
         fill(first..1000);
         let controllers = "--selector=app.kubernetes.io/component=controller";
         let log = fixture.bed.kubectl(&["logs", "-n", "kube-system", "--tail=20", controllers]);
