@@ -28,13 +28,15 @@ fn latency_with_a_slow_disk_under_the_leader() {
             fixture.until("the leadership moves", LIMIT, || fixture.leader() != slow.name);
             seconds = started.elapsed().as_secs_f32();
         });
-        // The requests that have queued up are answered first.
-        let (backlog, after) = (steady(), steady());
+        // The latency may still be high just after the move, so it is measured twice.
+        let (just_after, after) = (steady(), steady());
         println!(
-            "== {delay} ms, moved after {seconds:.0} s\n  before: {before}\n  until then: {during}\n  next 10 s: {backlog}\n  after: {after}"
+            "== {delay} ms, moved after {seconds:.0} s\n  before: {before}\n  until then: {during}\n  just after: {just_after}\n  later: {after}"
         );
         assert!(
-            [before, during, backlog, after].iter().all(|report| report.discrepancies.is_empty())
+            [before, during, just_after, after]
+                .iter()
+                .all(|report| report.discrepancies.is_empty())
         );
     }
 }
