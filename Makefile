@@ -23,7 +23,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-usage bench-relay mutants fuzz crds docs dist build packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -92,6 +92,11 @@ bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, s
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
 	@tests/packages.sh zstd time
 	@tests/bench/backup.sh
+
+bench-history: build ## The cost of a continuous backup, and the restore of a million changes; GB=4
+	@cargo build --locked --release --bin etcd-operator
+	@OPERATOR=$(BUILT)/../release/etcd-operator ETCD_BIN=$$(tests/tools.sh etcd) \
+		cargo test --locked --workspace --test integration history::bench -- --ignored --nocapture --test-threads 1
 
 bench-usage: build ## `snapshot usage` and `doctor` on a large database; KEYS=1000000
 	@tests/packages.sh time

@@ -164,7 +164,8 @@ integration_tests() {
     tests/tools.sh etcd-3.5 > /dev/null
     tests/tools.sh etcd-3.7 > /dev/null
     tests/tools.sh etcd-debian > /dev/null
-    tests/packages.sh strace
+    tests/tools.sh age > /dev/null
+    tests/packages.sh strace zstd
     suite integration "$1" --profile integration --status-level slow
 }
 

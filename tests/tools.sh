@@ -3,7 +3,7 @@
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
 # usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
-#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|helm|nextest|deny|mutants|prometheus
+#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|helm|nextest|deny|mutants|prometheus
 #        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default) or 4129e36
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -79,6 +79,7 @@ prebuilt_or() { if has_conda; then once "$1" from_conda "$2"; else once "$1" "${
 case ${1:-} in
     kubernetes) kubernetes "${2:-${KUBERNETES_VERSION:-}}" ;;
     etcd | etcd-3.5 | etcd-3.7 | etcd-too-old | s3) exec tests/bed/go/build.sh "$1" ;;
+    age) prebuilt_or age-1.3.1 age=1.3.1 from_go filippo.io/age/cmd/...@v1.3.1 ;;
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
     nextest) prebuilt_or nextest-0.9.132 cargo-nextest=0.9.132 from_cargo cargo-nextest@0.9.132 ;;
     deny) prebuilt_or deny-0.19.0 cargo-deny=0.19.0 from_cargo cargo-deny@0.19.0 ;;

@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use etcd_operator_backup::Identities;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
@@ -13,6 +14,8 @@ pub(crate) struct Agent {
     pub(crate) args: AgentArgs,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) hashes: BinaryHashes,
+    /// Decrypts the keys of backups that are passed to this process.
+    pub(crate) key: Identities,
     /// Serializes drains. A drain that is resumed at startup must not run beside the same one
     /// requested again through the API.
     pub(crate) drain_lock: tokio::sync::Mutex<()>,
@@ -29,6 +32,7 @@ impl Agent {
             args,
             host,
             hashes,
+            key: Identities::generate(),
             drain_lock: tokio::sync::Mutex::new(()),
             backup_lock: tokio::sync::Mutex::new(()),
             tasks: Mutex::default(),

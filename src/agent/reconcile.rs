@@ -88,6 +88,7 @@ impl Reconciler {
         status.observed_generation = member.metadata.generation;
         status.agent_version = env!("CARGO_PKG_VERSION").to_owned();
         status.agent_binary = self.agent.hashes.own_if_cached().map(str::to_owned);
+        status.agent_recipient = self.agent.key.recipients().pop();
         report_problems(&mut status, &problems);
         status
     }

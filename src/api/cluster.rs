@@ -2,12 +2,14 @@
 //! field names of v1beta2. `docs/reference/compatibility.md` says which fields are honoured,
 //! translated, ignored or rejected.
 
+mod encryption;
 mod etcd;
 mod kubeadm;
 mod pod;
 mod spec;
 mod status;
 
+pub use encryption::BackupEncryption;
 pub use etcd::{Defragment, EtcdPolicy};
 pub use kubeadm::{AdoptedNode, AdoptionStatus, Kubeadm};
 pub use pod::{PodPolicy, Resources};

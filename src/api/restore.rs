@@ -51,7 +51,7 @@ pub const PREFIX: &str = "restore-";
     .message("spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise"))]
 #[x_kube(validation = Rule::new("!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) \
         ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : \
-        '').endsWith('.db.zst')")
+        '').matches('[.]db[.]zst([.]age)?$')")
     .message("spec.to: a file has only one moment; name the EtcdBackup, or the directory or prefix \
               of a continuous backup"))]
 pub struct EtcdRestoreSpec {
@@ -86,6 +86,10 @@ pub struct EtcdRestoreSpec {
             [0-9]{4}-[0-9]{2}-[0-9]{2}T[0-9]{2}:[0-9]{2}:[0-9.]{2,12}(Z|[+-][0-9]{2}:[0-9]{2}))$')")
         .message("spec.to: must be a revision in quotes, or a time such as 2026-12-27T09:40:00Z"))]
     pub to: Option<String>,
+    /// Set by `kubectl etcd restore --identity`: private keys for an encrypted backup, which only the
+    /// running agents can decrypt. Defaults to the cluster's `spec.backupEncryption.identitySecret`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sealed_identity: Option<String>,
 }
 
 impl EtcdRestoreSpec {

@@ -28,6 +28,8 @@ pub enum FailureReason {
     Timeout,
     /// The changes that are being recorded have no snapshot to start from.
     NoSnapshot,
+    /// A key for encryption or decryption is missing, invalid or the wrong one.
+    KeyUnusable,
 }
 
 /// Why a backup could not be taken or read.
@@ -64,6 +66,9 @@ pub enum Error {
     /// The stored data differs from what was written.
     #[error("{0}")]
     Damaged(String),
+    /// A key is missing, invalid or the wrong one.
+    #[error("{0}")]
+    Key(String),
 }
 
 impl Error {
@@ -76,6 +81,7 @@ impl Error {
             Self::Timeout(_) => FailureReason::Timeout,
             Self::NoSpace(_) => FailureReason::NoRoom,
             Self::Damaged(_) => FailureReason::Damaged,
+            Self::Key(_) => FailureReason::KeyUnusable,
             Self::Config(_) => FailureReason::StoreMissing,
             Self::Store { reason, .. } => *reason,
         }

@@ -6,6 +6,7 @@
 
 mod aws;
 mod bucket;
+mod encryption;
 mod error;
 mod fetch;
 mod format;
@@ -24,9 +25,10 @@ mod take;
 
 pub use aws::{AwsProfile, AwsProfileError};
 pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, Redacted};
+pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
-pub use manifest::{ClusterLineage, DATA, FORMAT, Manifest, Name};
+pub use manifest::{ClusterLineage, DATA, FORMAT, Manifest, Name, is_data};
 pub use plain::{
     Expected, UnpackError, make_plain, manifest_beside, remove_partial, unpack, write_plain,
 };
@@ -36,5 +38,5 @@ pub use report::report;
 pub use retention::Retention;
 pub use space::{BackupSpace, DiskReserve, NoLimit, SpaceCheck, SpaceError};
 pub use store::{Backup, Listing, Store};
-pub use stream::{LARGEST_SNAPSHOT, Verified, verify, verify_up_to};
+pub use stream::{LARGEST_SNAPSHOT, Verified, digest, verify, verify_up_to};
 pub use take::{Request, take, take_plain};

@@ -3,10 +3,13 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::encryption::ENCRYPTED;
 use crate::error::Error;
 
-/// The format that this program writes, and the newest that it reads.
+/// The format of a backup that is not encrypted, which every release reads.
 pub const FORMAT: u32 = 1;
+/// The format of an encrypted backup. Earlier releases do not recognise its names.
+const ENCRYPTED_FORMAT: u32 = 3;
 
 /// The common name of a backup's two objects, such as `20261127T195300Z-<id>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -15,6 +18,8 @@ pub struct Name {
     pub taken: Timestamp,
     /// The ID of the run, which consists of lower-case letters, digits and `-`.
     pub id: String,
+    /// Whether its data is encrypted.
+    pub is_encrypted: bool,
 }
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
@@ -23,7 +28,21 @@ pub const DATA: &str = ".db.zst";
 /// The suffix of the manifest.
 pub(crate) const MANIFEST: &str = ".json";
 
+/// Whether a path or URL names the data of a backup, and not a directory.
+#[must_use]
+pub fn is_data(path: &str) -> bool {
+    path.strip_suffix(ENCRYPTED).unwrap_or(path).ends_with(DATA)
+}
+
 impl Name {
+    fn encryption(&self) -> &'static str {
+        if self.is_encrypted { ENCRYPTED } else { "" }
+    }
+
+    pub(crate) fn format(&self) -> u32 {
+        if self.is_encrypted { ENCRYPTED_FORMAT } else { FORMAT }
+    }
+
     /// The name without a suffix.
     #[must_use]
     pub fn stem(&self) -> String {
@@ -33,19 +52,19 @@ impl Name {
     /// The name of the data object.
     #[must_use]
     pub fn data(&self) -> String {
-        format!("{}{DATA}", self.stem())
+        format!("{}{DATA}{}", self.stem(), self.encryption())
     }
 
     /// The name of the manifest.
     #[must_use]
     pub fn manifest(&self) -> String {
-        format!("{}{MANIFEST}", self.stem())
+        format!("{}{}{MANIFEST}", self.stem(), self.encryption())
     }
 
     /// Parses the name of a file or object. Returns `None` if it is not a backup's.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        let stem = name.strip_suffix(DATA).or_else(|| name.strip_suffix(MANIFEST))?;
+        let stem = name.split('.').next()?;
         let (time, id) = stem.split_once('-')?;
         let clean = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         if id.is_empty() || !id.bytes().all(clean) {
@@ -57,7 +76,8 @@ impl Name {
             .ok()?
             .timestamp();
         // A leap second is parsed as the second before it, which would name another file.
-        Some(Self { taken, id: id.to_owned() }).filter(|read| read.stem() == stem)
+        let read = Self { taken, id: id.to_owned(), is_encrypted: name.contains(ENCRYPTED) };
+        (read.data() == name || read.manifest() == name).then_some(read)
     }
 }
 
@@ -106,6 +126,9 @@ pub struct Manifest {
     /// The version of the operator that took the backup.
     #[serde(default)]
     pub operator_version: String,
+    /// The public keys to which the data is encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
 }
 
 /// Identifies one lineage of one cluster. etcd's cluster ID is not enough: it is derived from the
@@ -155,10 +178,11 @@ impl Manifest {
         }
         let head: Head = serde_json::from_slice(json)
             .map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
-        if head.format > FORMAT {
+        if head.format > name.format() {
             let why = format!(
-                "has format {}, but this program reads up to {FORMAT}; use a newer version",
-                head.format
+                "has format {}, but this program reads up to {}; use a newer version",
+                head.format,
+                name.format()
             );
             return Err(damaged(why));
         }
@@ -178,7 +202,11 @@ mod tests {
     use super::*;
 
     fn name() -> Name {
-        Name { taken: "2026-11-27T19:53:00Z".parse().unwrap(), id: "run-1".into() }
+        Name {
+            taken: "2026-11-27T19:53:00Z".parse().unwrap(),
+            id: "run-1".into(),
+            is_encrypted: false,
+        }
     }
 
     #[test]
@@ -186,7 +214,12 @@ mod tests {
         assert_eq!(name().data(), "20261127T195300Z-run-1.db.zst");
         assert_eq!(Name::parse(&name().data()), Some(name()));
         assert_eq!(Name::parse(&name().manifest()), Some(name()));
+        let encrypted = Name { is_encrypted: true, ..name() };
+        for file in ["20261127T195300Z-run-1.db.zst.age", "20261127T195300Z-run-1.age.json"] {
+            assert_eq!(Name::parse(file).as_ref(), Some(&encrypted));
+        }
         for other in [
+            "20261127T195300Z-run-1.json.age",
             "20261127T195300Z-run-1.db",
             "20261127T195300Z.json",
             "20261127T195300Z-.json",
@@ -221,6 +254,7 @@ mod tests {
             db_bytes: 33,
             db_sha256: String::new(),
             operator_version: "0.1.0".into(),
+            recipients: Vec::new(),
         };
         let json = manifest.to_json().unwrap();
         assert_eq!(Manifest::read(&name(), &json).unwrap(), manifest);

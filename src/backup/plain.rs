@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use tokio::fs::{File, OpenOptions};
 use tokio::io::AsyncRead;
 
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::manifest::{Manifest, Name};
 use crate::space::SpaceCheck;
@@ -58,11 +59,14 @@ pub struct Expected {
     pub db_bytes: u64,
     /// SHA-256 of the database, in hexadecimal.
     pub db_sha256: String,
+    /// The public keys to which it is encrypted, as far as they are known.
+    pub recipients: Vec<String>,
 }
 
 impl From<Manifest> for Expected {
     fn from(manifest: Manifest) -> Self {
-        Self { db_bytes: manifest.db_bytes, db_sha256: manifest.db_sha256 }
+        let Manifest { db_bytes, db_sha256, recipients, .. } = manifest;
+        Self { db_bytes, db_sha256, recipients }
     }
 }
 
@@ -90,6 +94,7 @@ pub fn manifest_beside(file: &Path) -> Result<Option<Manifest>, UnpackError> {
 /// space.
 pub async fn make_plain(
     backup: &Path,
+    keys: &Identities,
     out: &Path,
     space: &dyn SpaceCheck,
 ) -> Result<Verified, UnpackError> {
@@ -100,6 +105,7 @@ pub async fn make_plain(
         stored,
         &backup.display().to_string(),
         manifest_beside(backup)?.map(Expected::from),
+        keys,
         out,
         space,
     )
@@ -114,13 +120,15 @@ pub async fn write_plain(
     stored: impl AsyncRead + Send + Unpin,
     name: &str,
     expected: Option<Expected>,
+    keys: &Identities,
     out: &Path,
     space: &dyn SpaceCheck,
 ) -> Result<Verified, UnpackError> {
     if out.exists() {
         return Err(UnpackError::OutputExists(out.to_owned()));
     }
-    write_atomically(out, async |file| unpack(stored, name, expected, file, space).await).await
+    write_atomically(out, async |file| unpack(stored, name, expected, keys, file, space).await)
+        .await
 }
 
 /// Like [`write_plain`], but writes to an open file and does not sync it.
@@ -131,13 +139,15 @@ pub async fn unpack(
     stored: impl AsyncRead + Send + Unpin,
     name: &str,
     expected: Option<Expected>,
+    keys: &Identities,
     out: &mut File,
     space: &dyn SpaceCheck,
 ) -> Result<Verified, UnpackError> {
     let limit = expected.as_ref().map_or(LARGEST_SNAPSHOT, |expected| expected.db_bytes);
-    let verified = verify_up_to(limit, stored, &mut SpaceGuard::new(out, space))
-        .await
-        .map_err(|source| UnpackError::Snapshot { name: name.to_owned(), source })?;
+    let failed = |source| UnpackError::Snapshot { name: name.to_owned(), source };
+    keys.check(expected.as_ref().map_or(&[], |expected| &expected.recipients)).map_err(failed)?;
+    let out = &mut SpaceGuard::new(out, space);
+    let verified = verify_up_to(limit, stored, keys, out).await.map_err(failed)?;
     if expected.is_some_and(|expected| expected.db_sha256 != verified.db_sha256) {
         return Err(UnpackError::Mismatch(name.to_owned()));
     }

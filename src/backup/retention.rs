@@ -71,7 +71,7 @@ mod tests {
 
     fn name(day: i64) -> Name {
         let taken = Timestamp::from_second(1_700_000_000 + day * 86_400).unwrap();
-        Name { taken, id: format!("run-{day}") }
+        Name { taken, id: format!("run-{day}"), is_encrypted: false }
     }
 
     fn days(backups: &[(i64, &str)], retention: Retention, today: i64) -> Vec<i64> {

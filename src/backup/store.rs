@@ -12,6 +12,7 @@ use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, buffered::BufWr
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
 
+use crate::encryption::Identities;
 use crate::error::{Error, FailureReason, store};
 use crate::manifest::{Manifest, Name};
 
@@ -31,6 +32,8 @@ pub struct Store {
     prefix: Path,
     /// The directory, if the store is local.
     dir: Option<PathBuf>,
+    /// The keys with which its history is read.
+    pub(crate) keys: Identities,
 }
 
 /// A stored backup.
@@ -74,13 +77,20 @@ impl Store {
             objects: Arc::new(objects.with_fsync(true)),
             prefix: Path::default(),
             dir: Some(dir.to_owned()),
+            keys: Identities::default(),
         })
     }
 
     /// Uses a prefix in an object store.
     #[must_use]
     pub fn objects(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
-        Self { objects, prefix, dir: None }
+        Self { objects, prefix, dir: None, keys: Identities::default() }
+    }
+
+    /// Sets the keys with which its history is read.
+    #[must_use]
+    pub fn with_keys(self, keys: Identities) -> Self {
+        Self { keys, ..self }
     }
 
     pub(crate) fn is_local(&self) -> bool {

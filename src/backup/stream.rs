@@ -9,6 +9,7 @@ use etcd_operator_etcd::snapshot::{TrailingDigest, hex};
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
 
+use crate::encryption::Identities;
 use crate::error::{Error, from_io};
 use crate::format::{self, GZIP, HEAD, ZSTD};
 use crate::space::{SpaceCheck, SpaceError};
@@ -150,22 +151,23 @@ pub async fn verify(
     stored: impl AsyncRead + Send + Unpin,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<Verified, Error> {
-    verify_up_to(LARGEST_SNAPSHOT, stored, out).await
+    verify_up_to(LARGEST_SNAPSHOT, stored, &Identities::default(), out).await
 }
 
-/// Like [`verify`], but fails as soon as the snapshot exceeds `limit` bytes.
+/// Like [`verify`], but decrypts, and fails as soon as the snapshot exceeds `limit` bytes.
 ///
 /// # Errors
 /// As for [`verify`].
 pub async fn verify_up_to(
     limit: u64,
     stored: impl AsyncRead + Send + Unpin,
+    keys: &Identities,
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<Verified, Error> {
     let cannot_write = |error| Error::NoSpace(SpaceError::Write(error));
     let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
     let mut digest = TrailingDigest::new();
-    let mut reader = open(&mut tee).await.map_err(read_error)?;
+    let mut reader = open(keys.decrypt(&mut tee).await?).await.map_err(read_error)?;
     let mut buffer = vec![0_u8; BUFFER];
     let (mut head, mut length) = (Vec::new(), 0_u64);
     loop {
@@ -192,8 +194,19 @@ pub async fn verify_up_to(
     Ok(Verified { bytes: tee.bytes, sha256: hex(&tee.hasher.finalize()), db_bytes, db_sha256 })
 }
 
+/// Returns the size and the SHA-256 of a backup as it is stored, which needs no key.
+///
+/// # Errors
+/// When it cannot be read.
+pub async fn digest(stored: impl AsyncRead + Unpin) -> Result<(u64, String), Error> {
+    let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
+    let mut reader = BufReader::with_capacity(BUFFER, &mut tee);
+    tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await.map_err(read_error)?;
+    Ok((tee.bytes, hex(&tee.hasher.finalize())))
+}
+
 /// Classifies a read error. It means damage, unless the store itself failed.
-fn read_error(error: std::io::Error) -> Error {
+pub(crate) fn read_error(error: std::io::Error) -> Error {
     if error.get_ref().is_some_and(|inner| inner.is::<object_store::Error>()) {
         return from_io("the read was interrupted", &error);
     }

@@ -12,8 +12,9 @@ use object_store::buffered::BufWriter;
 use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::encryption::Cipher;
 use crate::error::{Error, from_io};
-use crate::manifest::{FORMAT, Manifest, Name};
+use crate::manifest::{Manifest, Name};
 use crate::plain::{UnpackError, write_atomically};
 use crate::progress::{Counted, Progress};
 use crate::space::{SpaceCheck, SpaceError};
@@ -47,6 +48,8 @@ pub struct Request {
     pub timeout: Duration,
     /// The version of the operator.
     pub operator_version: String,
+    /// The public keys to which it is encrypted, if any.
+    pub recipients: Vec<String>,
 }
 
 /// Takes a backup of a member, verifies it by reading it back, and only then writes its manifest.
@@ -77,10 +80,11 @@ pub async fn take(
     // The name holds only whole seconds, and the manifest must agree with it.
     let now = now.to_jiff().unwrap_or_default();
     let taken = jiff::Timestamp::from_second(now.as_second()).unwrap_or(now);
-    let name = Name { taken, id: request.id.clone() };
+    let name = Name { taken, id: request.id.clone(), is_encrypted: !request.recipients.is_empty() };
+    let cipher = &Cipher::new(&request.recipients);
     let committed = async {
-        let sent = upload(etcd, store.writer(&name), space, deadline, progress).await?;
-        let verified = deadline.limit(read_back(store, &name, progress, &sent)).await?;
+        let sent = upload(etcd, store.writer(&name), cipher, space, deadline, progress).await?;
+        let verified = deadline.limit(read_back(store, &name, cipher, progress, &sent)).await?;
         let manifest = manifest(request, &name, status, verified);
         store.commit(&name, &manifest).await.map(|()| manifest)
     };
@@ -94,21 +98,28 @@ pub async fn take(
     }
 }
 
-/// Takes a snapshot into the file `out`, without compression and without a manifest. The file is
-/// created or replaced only once the snapshot is complete and durable.
+/// Takes a snapshot into the file `out`, without compression and without a manifest, and encrypts
+/// it if there are recipients. The file is created or replaced only once it is complete and durable.
 ///
 /// # Errors
 /// When etcd or the disk fails, the space runs out, or the data differs from etcd's digest.
 pub async fn take_plain(
     etcd: &dyn Endpoint,
     out: &Path,
+    recipients: &[String],
     space: &dyn SpaceCheck,
 ) -> Result<Snapshot, UnpackError> {
     let failed = |source| UnpackError::Snapshot { name: out.display().to_string(), source };
     let status = etcd.status(CALL_TIMEOUT).await.map_err(Error::Etcd).map_err(failed)?;
     let db_size = u64::try_from(status.db_size).unwrap_or(0);
     space.check(db_size).map_err(Error::NoSpace).map_err(failed)?;
-    write_atomically(out, async |file| stream(etcd, file, space).await.map_err(failed)).await
+    let write = async |file: &mut tokio::fs::File| {
+        let mut out = Cipher::new(recipients).encrypt(file).await?;
+        let snapshot = stream(etcd, &mut out, space).await?;
+        out.shutdown().await.map_err(|error| from_io("cannot write the snapshot", &error))?;
+        Ok(snapshot)
+    };
+    write_atomically(out, async |file| write(file).await.map_err(failed)).await
 }
 
 /// The time by which a backup must be complete.
@@ -132,13 +143,15 @@ impl Deadline {
 async fn upload(
     etcd: &dyn Endpoint,
     writer: BufWriter,
+    cipher: &Cipher,
     space: &dyn SpaceCheck,
     deadline: Deadline,
     progress: &Progress,
 ) -> Result<Snapshot, Error> {
-    let mut encoder =
-        ZstdEncoder::with_quality(SpaceGuard::new(writer, space), Level::Precise(LEVEL));
+    let mut guard = SpaceGuard::new(writer, space);
     let uploaded = async {
+        let encrypted = cipher.encrypt(&mut guard).await?;
+        let mut encoder = ZstdEncoder::with_quality(encrypted, Level::Precise(LEVEL));
         let mut out = Counted { inner: &mut encoder, progress };
         let snapshot = deadline.limit(stream(etcd, &mut out, space)).await?;
         let finish = async {
@@ -150,7 +163,6 @@ async fn upload(
         Ok(snapshot) => return Ok(snapshot),
         Err(error) => error,
     };
-    let guard = encoder.get_mut();
     if !guard.is_finishing {
         // A bucket charges for the parts of an unfinished upload.
         let _ = timeout(CALL_TIMEOUT, guard.inner.abort()).await;
@@ -185,7 +197,7 @@ async fn space_runs_out(space: &dyn SpaceCheck) -> SpaceError {
 
 fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Verified) -> Manifest {
     Manifest {
-        format: FORMAT,
+        format: name.format(),
         backup: request.backup.clone(),
         id: request.id.clone(),
         cluster: request.cluster.clone(),
@@ -202,6 +214,7 @@ fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Veri
         db_bytes: verified.db_bytes,
         db_sha256: verified.db_sha256,
         operator_version: request.operator_version.clone(),
+        recipients: request.recipients.clone(),
     }
 }
 
@@ -209,6 +222,7 @@ fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Veri
 async fn read_back(
     store: &Store,
     name: &Name,
+    cipher: &Cipher,
     progress: &Progress,
     sent: &Snapshot,
 ) -> Result<Verified, Error> {
@@ -216,6 +230,7 @@ async fn read_back(
     let read = verify_up_to(
         sent.bytes,
         store.read(name).await?,
+        &cipher.own,
         &mut Counted { inner: tokio::io::sink(), progress },
     )
     .await?;

@@ -7,6 +7,7 @@ pub mod crds;
 mod default_backup;
 pub mod doctor;
 pub mod flags;
+mod identity;
 pub mod install;
 pub mod kubeadm;
 pub mod kubectl;

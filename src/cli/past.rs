@@ -9,7 +9,7 @@ use etcd_operator_agent::AgentArgs;
 use etcd_operator_backup::history::{
     Answer, Catalog, Moment, Question, Staged, TimeZone, despite_merges,
 };
-use etcd_operator_backup::{DiskReserve, Store};
+use etcd_operator_backup::{DiskReserve, Identities, Store};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::contract::Order;
@@ -36,6 +36,8 @@ pub(crate) struct Request {
     pub(crate) question: Question,
     /// The only certificate that the API server accepts, in PEM format.
     pub(crate) client_certificate: String,
+    /// The file in which the keys of the recording appear, if it needs any.
+    pub(crate) sealed_identity: Option<PathBuf>,
     /// The directory that the containers share.
     pub(crate) dir: PathBuf,
 }
@@ -73,7 +75,8 @@ pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
     let (space, work) = (&DiskReserve::new(dir.clone(), percent), &dir.join("history"));
     let (staged, question) = match &request.source {
         Source::Recording(name) => {
-            let store = Store::directory(&paths.backups().join(name))?;
+            let keys = receive_keys(request.sealed_identity.as_deref()).await?;
+            let store = Store::directory(&paths.backups().join(name))?.with_keys(keys);
             stage(&store, request.question, work, space).await?
         }
         Source::Member => {
@@ -97,6 +100,20 @@ pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
     }
     println!("{}", serde_json::to_string(&Prepared { answer, certificate })?);
     Ok(())
+}
+
+/// Prints a new public key, and waits for the user's keys, which the plugin encrypts to it. So
+/// neither the pod nor etcd holds them in the clear.
+async fn receive_keys(file: Option<&Path>) -> Result<Identities> {
+    let Some(file) = file else { return Ok(Identities::default()) };
+    let own = Identities::generate();
+    println!("{}", own.recipients().concat());
+    loop {
+        match std::fs::read_to_string(file)? {
+            sealed if sealed.is_empty() => clock::sleep(Duration::from_millis(100)).await,
+            sealed => return Ok(own.unseal(&sealed)?),
+        }
+    }
 }
 
 /// The scheduler's view says little, because the control plane's pods request almost no memory.
@@ -134,14 +151,21 @@ async fn stage(
         clock::sleep(Duration::from_millis(250)).await;
     }
     let is_search = !matches!(question, Question::At(_));
-    let (staged, revision) = despite_merges(|| async move {
-        let chains = Catalog::of(store).await?.chains(store, moment, zone).await?;
+    let staged = despite_merges(|| async move {
+        let mut chains = Catalog::of(store).await?.chains(moment, zone)?;
+        // Older snapshots may have other keys.
+        let recipients = chains.first().map(|chain| chain.snapshot.manifest.recipients.clone());
+        chains.retain(|chain| {
+            let own = &chain.snapshot.manifest.recipients;
+            own.is_empty() || Some(own) == recipients.as_ref()
+        });
         let chain = if is_search { chains.last() } else { chains.first() };
         let none =
             || etcd_operator_backup::Error::Config("no snapshot leads to that moment".into());
         let chain = chain.ok_or_else(none)?;
-        Ok((chain.stage(store, work, space).await?, chain.revision))
+        Ok(chain.stage(store, work, space).await?)
     })
     .await?;
+    let revision = staged.revision();
     Ok((staged, if is_search { question } else { Question::At(Moment::Revision(revision)) }))
 }

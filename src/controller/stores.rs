@@ -2,6 +2,7 @@
 //! resolves its Service, and checks that its location is allowed.
 
 mod chains;
+mod identity;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::{Api, ResourceExt as _};
 
 pub(crate) use self::chains::sign_chain_to;
+pub(crate) use self::identity::{check_key_elsewhere, identities, seal_for};
 use crate::context::Context;
 
 /// How long a signed URL is valid: until a node has started to read, and for one retry.
@@ -115,6 +117,7 @@ pub(crate) async fn sign(context: &Context, backup: &Bucket) -> Result<RemoteBac
         address: bucket.address.map(|address| address.to_string()).unwrap_or_default(),
         db_bytes: i64::try_from(manifest.db_bytes).unwrap_or(i64::MAX),
         db_sha256: manifest.db_sha256,
+        recipients: manifest.recipients,
         chain: None,
     })
 }
@@ -127,7 +130,7 @@ pub(crate) async fn sign_restore(
     url: &str,
 ) -> Result<Option<RemoteBackup>, StoreError> {
     let Some(bucket) = restore.spec.bucket().map(|bucket| bucket.at(url)) else { return Ok(None) };
-    if url.ends_with(backup::DATA) {
+    if backup::is_data(url) {
         return sign(context, &bucket).await.map(Some);
     }
     chains::sign_moment(context, &bucket, restore, cluster).await.map(Some)
@@ -143,7 +146,7 @@ pub(crate) async fn find_backup(
     cluster: &EtcdCluster,
 ) -> Result<String, StoreError> {
     let (mut url, uid) = (bucket.url(), cluster.uid().unwrap_or_default());
-    if !url.ends_with(backup::DATA) {
+    if !backup::is_data(&url) {
         let catalog = chains::catalog(&open(context, &bucket).await?, restore, cluster).await?;
         let to = restore.spec.to.as_deref();
         if to.is_some() || !catalog.segments.is_empty() {

@@ -114,6 +114,7 @@ pub(super) fn describe(
         lineage: context.member.spec.lineage,
         timeout: Duration::ZERO,
         operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+        recipients: context.member.spec.recipients.clone(),
     }
 }
 

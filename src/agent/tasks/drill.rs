@@ -69,8 +69,9 @@ async fn unpack(context: MemberContext, request: DrillRequest) -> Result<Option<
     // The pod starts once the snapshot has its name.
     let unpacked = snapshot.with_extension("unpacked");
     files::remove(&unpacked)?;
-    backup.unpack(&unpacked, args.backup_reserve).await?;
-    let compared = backup.compare_chain(&unpacked, args.backup_reserve).await?;
+    let keys = &context.agent.key.unseal(&request.sealed_identity)?;
+    backup.unpack(keys, &unpacked, args.backup_reserve).await?;
+    let compared = backup.compare_chain(keys, &unpacked, args.backup_reserve).await?;
     files::move_file(&unpacked, &snapshot)?;
     Ok(compared)
 }
@@ -157,8 +158,12 @@ mod tests {
         let args = testing::node(root.path());
         let mut member = testing::member();
         let paths = args.paths(&member.spec.cluster_name);
-        member.spec.drill =
-            Some(DrillRequest { id: "drill-1".into(), path: String::new(), remote: None });
+        member.spec.drill = Some(DrillRequest {
+            id: "drill-1".into(),
+            path: String::new(),
+            remote: None,
+            sealed_identity: String::new(),
+        });
         let task = Task::default();
         let sync = |member: &EtcdMember| {
             let context = testing::context(args.clone(), member.clone());

@@ -154,8 +154,9 @@ async fn prepare(
     let unpacked = verified.with_extension("unpacked");
     // An agent that was killed may have left this file.
     files::remove(&unpacked)?;
+    let keys = &context.agent.key.unseal(&request.sealed_identity)?;
     // A restore needs its space only briefly, and must not fail because backups have filled theirs.
-    backup.unpack(&unpacked, args.backup_reserve.min(DiskReserve::EVICTION_PERCENT)).await?;
+    backup.unpack(keys, &unpacked, args.backup_reserve.min(DiskReserve::EVICTION_PERCENT)).await?;
     let db = unpacked.clone();
     let result = tokio::task::spawn_blocking(move || verify(&context, mode, &request, &db)).await;
     if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
@@ -217,6 +218,7 @@ mod tests {
             commit: true,
             before: Vec::new(),
             remote: None,
+            sealed_identity: String::new(),
             cluster_uid: String::new(),
         };
         for dir in [&paths.dir, &paths.recovery()] {

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::SnapshotStatus;
-use etcd_operator_backup::{DiskReserve, take_plain};
+use etcd_operator_backup::{DiskReserve, ENCRYPTED, take_plain};
 
 use super::backup::connect;
 use super::error::TaskError;
@@ -55,10 +55,12 @@ pub(crate) fn reconcile(
 /// Takes the snapshot, unless the one for this request already exists.
 async fn take(context: MemberContext, request: Request) -> Result<SnapshotStatus, TaskError> {
     let Request { id, name, endpoint, pki, reserve } = request;
-    let (dir, file_name) = (context.paths().snapshots(), format!("{name}.db"));
+    let recipients = &context.member.spec.recipients;
+    let encryption = if recipients.is_empty() { "" } else { ENCRYPTED };
+    let (dir, file_name) = (context.paths().snapshots(), format!("{name}.db{encryption}"));
     let (file, record) = (dir.join(&file_name), dir.join(format!("{name}.json")));
     if let Ok(Some(status)) = files::read_json::<SnapshotStatus>(&record)
-        && file.exists()
+        && Path::new(&status.path).file_name().is_some_and(|name| dir.join(name).exists())
     {
         return Ok(status);
     }
@@ -67,7 +69,7 @@ async fn take(context: MemberContext, request: Request) -> Result<SnapshotStatus
     files::remove(&file.with_extension("part"))?;
     let client = connect(&context, &endpoint, &pki).await?;
     let reserve = DiskReserve { dir: dir.clone(), percent: 0, bytes: reserve };
-    let taken = take_plain(client.as_ref(), &file, &reserve).await;
+    let taken = take_plain(client.as_ref(), &file, recipients, &reserve).await;
     let taken = taken.map_err(|source| TaskError::Snapshot { endpoint, source })?;
     let status = SnapshotStatus {
         id,

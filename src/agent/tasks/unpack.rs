@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use etcd_operator_api::member::{RemoteBackup, RemoteChain, RestoreRequest};
 use etcd_operator_backup::history::{self, Catalog, Moment, Staged, TimeZone};
-use etcd_operator_backup::{self as backup, DiskReserve, Expected, SpaceCheck as _, Store};
+use etcd_operator_backup::{
+    self as backup, DiskReserve, Expected, Identities, SpaceCheck as _, Store,
+};
 use etcd_operator_client::clock;
 use tokio::io::AsyncRead;
 
@@ -82,26 +84,37 @@ impl PackedBackup {
     }
 
     /// Writes the plain snapshot to `to`, and leaves `reserve_percent` of the file system free.
-    pub(super) async fn unpack(&self, to: &Path, reserve_percent: u64) -> Result<(), TaskError> {
+    pub(super) async fn unpack(
+        &self,
+        keys: &Identities,
+        to: &Path,
+        reserve_percent: u64,
+    ) -> Result<(), TaskError> {
         let reserve = &prepare(to, reserve_percent)?;
         reserve.check(self.db_bytes.saturating_mul(COPIES))?;
         let extracted = match &self.location {
             Location::Disk(from) => {
-                return Ok(backup::make_plain(from, to, reserve).await.map(drop)?);
+                return Ok(backup::make_plain(from, keys, to, reserve).await.map(drop)?);
             }
             Location::Bucket(remote) => {
-                return with_retries(|| download(remote, to, reserve)).await;
+                return with_retries(|| download(remote, keys, to, reserve)).await;
             }
             Location::Moment(dir, moment) => {
                 if let Moment::Time(time) = *moment {
                     let missing = (time + RECORDING_DELAY).since(clock::now());
                     clock::sleep(missing.min(RECORDING_DELAY)).await;
                 }
-                history::extract(&Store::directory(dir)?, *moment, &TimeZone::UTC, to, reserve)
-                    .await?
+                history::extract(
+                    &Store::directory(dir)?.with_keys(keys.clone()),
+                    *moment,
+                    &TimeZone::UTC,
+                    to,
+                    reserve,
+                )
+                .await?
             }
             Location::Chain(remote, chain) => {
-                with_retries(|| stage(remote, chain, to, reserve)).await?.write(to).await?
+                with_retries(|| stage(remote, chain, keys, to, reserve)).await?.write(to).await?
             }
         };
         tracing::info!(extracted.revision, skipped = ?extracted.skipped, "extracted a moment");
@@ -116,16 +129,18 @@ impl PackedBackup {
     /// one, which is `unpacked`. Returns the revision at which they were compared, if they were.
     pub(super) async fn compare_chain(
         &self,
+        keys: &Identities,
         unpacked: &Path,
         reserve_percent: u64,
     ) -> Result<Option<i64>, TaskError> {
         let reserve = &prepare(unpacked, reserve_percent)?;
         let staged = match &self.location {
             Location::Bucket(remote @ RemoteBackup { chain: Some(chain), .. }) => {
-                Some(with_retries(|| stage(remote, chain, unpacked, reserve)).await?)
+                Some(with_retries(|| stage(remote, chain, keys, unpacked, reserve)).await?)
             }
             Location::Disk(file) => {
-                let store = &Store::directory(file.parent().unwrap_or(file))?;
+                let store =
+                    &Store::directory(file.parent().unwrap_or(file))?.with_keys(keys.clone());
                 let manifest = &backup::manifest_beside(file)?;
                 let staged = history::despite_merges(|| async move {
                     let catalog = Catalog::of(store).await?;
@@ -191,15 +206,17 @@ async fn fetch(
 async fn stage(
     remote: &RemoteBackup,
     chain: &RemoteChain,
+    keys: &Identities,
     to: &Path,
     reserve: &DiskReserve,
 ) -> Result<Staged, TaskError> {
     let changes = fetch(remote, &chain.changes).await?;
-    Ok(Staged::download(changes, fetch(remote, &chain.snapshot), to, reserve).await?)
+    Ok(Staged::download(changes, fetch(remote, &chain.snapshot), keys, to, reserve).await?)
 }
 
 async fn download(
     remote: &RemoteBackup,
+    keys: &Identities,
     to: &Path,
     reserve: &DiskReserve,
 ) -> Result<(), TaskError> {
@@ -207,8 +224,10 @@ async fn download(
     let expected = Expected {
         db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0),
         db_sha256: remote.db_sha256.clone(),
+        recipients: remote.recipients.clone(),
     };
-    backup::write_plain(stored, "the backup in the bucket", Some(expected), to, reserve).await?;
+    backup::write_plain(stored, "the backup in the bucket", Some(expected), keys, to, reserve)
+        .await?;
     Ok(())
 }
 

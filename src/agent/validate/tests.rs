@@ -105,6 +105,7 @@ fn disallowed_flags_are_rejected() {
 fn invalid_drills_and_restores_are_rejected() {
     let remote = |url: &str, db_bytes| {
         Some(RemoteBackup {
+            recipients: Vec::new(),
             url: url.into(),
             ca: String::new(),
             address: String::new(),
@@ -113,10 +114,17 @@ fn invalid_drills_and_restores_are_rejected() {
             chain: None,
         })
     };
-    let drill =
-        |id: &str, remote| Some(DrillRequest { id: id.into(), path: String::new(), remote });
+    let drill = |id: &str, remote| {
+        Some(DrillRequest {
+            id: id.into(),
+            path: String::new(),
+            remote,
+            sealed_identity: String::new(),
+        })
+    };
     let restore = |remote| {
         Some(RestoreRequest {
+            sealed_identity: String::new(),
             id: "restore-a".into(),
             path: String::new(),
             to: String::new(),

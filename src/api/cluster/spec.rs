@@ -7,6 +7,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use super::encryption::BackupEncryption;
 use super::etcd::EtcdPolicy;
 use super::kubeadm::Kubeadm;
 use super::pod::PodPolicy;
@@ -164,6 +165,10 @@ pub struct EtcdClusterSpec {
     /// TLS configuration of the cluster.
     #[serde(default, rename = "TLS", skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsPolicy>,
+    /// Encrypts the backups that are taken from now on: those of all EtcdBackups, and those that
+    /// the operator takes before a change.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_encryption: Option<BackupEncryption>,
     /// Ignored: this is the backup policy of v1beta1. Use an EtcdBackup instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_value")]
@@ -190,6 +195,7 @@ impl Default for EtcdClusterSpec {
             kubeadm: None,
             first_port,
             tls,
+            backup_encryption: None,
             backup,
             restore,
         }
@@ -229,6 +235,18 @@ impl EtcdClusterSpec {
     #[must_use]
     pub fn is_datastore(&self) -> bool {
         self.self_hosted.is_some() || self.kubeadm.is_some()
+    }
+
+    /// The public keys to which its backups are encrypted, if any.
+    #[must_use]
+    pub fn recipients(&self) -> Vec<String> {
+        self.backup_encryption.iter().flat_map(|it| it.recipients.clone()).collect()
+    }
+
+    /// The name of the Secret with a private key of its backups.
+    #[must_use]
+    pub fn identity_secret(&self) -> Option<&str> {
+        self.backup_encryption.as_ref()?.identity_secret.as_deref()
     }
 
     /// The version without a leading `v`.

@@ -102,6 +102,9 @@ pub struct RestoreRequest {
     /// Source from which to download the backup if it is in an object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteBackup>,
+    /// Private keys for an encrypted backup, encrypted to `status.agentRecipient`, in hexadecimal.
+    #[serde(default, rename = "sealedIdentity", skip_serializing_if = "String::is_empty")]
+    pub sealed_identity: String,
     /// The `metadata.uid` of the EtcdCluster. In a backup of the Kubernetes cluster's own
     /// datastore, the stored EtcdCluster must have the same UID. If empty, any UID is accepted.
     #[serde(default, rename = "clusterUID", skip_serializing_if = "String::is_empty")]
@@ -126,6 +129,9 @@ pub struct RemoteBackup {
     pub db_bytes: i64,
     /// SHA-256 (hexadecimal) of the database.
     pub db_sha256: String,
+    /// Public keys to which the backup is encrypted.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
     /// For a continuous backup: the snapshot and the changes that lead to the moment of a restore, or
     /// to the backup of a restore test.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -178,6 +184,9 @@ pub struct DrillRequest {
     /// Source from which to download the backup if it is in an object store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub remote: Option<RemoteBackup>,
+    /// Private keys for an encrypted backup, encrypted to `status.agentRecipient`, in hexadecimal.
+    #[serde(default, rename = "sealedIdentity", skip_serializing_if = "String::is_empty")]
+    pub sealed_identity: String,
 }
 
 /// Result of a restore test.

@@ -90,6 +90,10 @@ pub struct EtcdMemberSpec {
     /// Requests to record every change of the cluster on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recordings: Vec<RecordingRequest>,
+    /// Public keys of age to which backups, recordings and snapshots on this node are encrypted.
+    /// It is updated with each such request.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub recipients: Vec<String>,
     /// Request to replace the cluster's data with a backup on this node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreRequest>,

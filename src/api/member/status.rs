@@ -30,6 +30,10 @@ pub struct EtcdMemberStatus {
     /// SHA-256 (hexadecimal) of the agent's binary, which it can install as the keeper.
     #[serde(default, rename = "offers", skip_serializing_if = "Option::is_none")]
     pub agent_binary: Option<String>,
+    /// Public key of age to which an identity for this agent is encrypted. It changes when the agent
+    /// restarts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub agent_recipient: Option<String>,
     /// The node's clock when the nonce was echoed, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub clock_ms: i64,

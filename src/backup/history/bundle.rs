@@ -10,9 +10,10 @@ use etcd_operator_types::Timestamp;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::chain::{Chain, Staged};
+use super::chain::{Chain, Cut, Staged};
 use super::fold::FoldError;
 use super::segment::Segment;
+use crate::encryption::Identities;
 use crate::error::{Error, from_io};
 use crate::plain::Expected;
 use crate::space::DiskReserve;
@@ -26,6 +27,8 @@ const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 #[serde(rename_all = "camelCase")]
 struct Head {
     revision: i64,
+    cut: Option<Cut>,
+    recipients: Vec<String>,
     db_bytes: u64,
     db_sha256: String,
     segments: Vec<String>,
@@ -37,9 +40,16 @@ impl Chain {
     /// # Errors
     /// When the store fails, or a segment has been merged since it was listed.
     pub async fn bundle(&self, store: &Store, now: Timestamp) -> Result<String, Error> {
-        let Expected { db_bytes, db_sha256 } = self.snapshot.manifest.clone().into();
+        let Expected { db_bytes, db_sha256, recipients } = self.snapshot.manifest.clone().into();
         let segments = self.segments.iter().map(Segment::name).collect();
-        let head = Head { revision: self.revision, db_bytes, db_sha256, segments };
+        let head = Head {
+            revision: self.revision,
+            cut: self.cut,
+            recipients,
+            db_bytes,
+            db_sha256,
+            segments,
+        };
         let name = format!("{DIRECTORY}/{}", now.as_millis());
         let failed = |error| from_io("cannot store the changes for the node", &error);
         let mut out = store.object_writer(&name);
@@ -71,18 +81,20 @@ impl Staged {
     pub async fn download<S: AsyncRead + Send + Unpin>(
         mut bundle: impl AsyncRead + Send + Unpin,
         snapshot: impl Future<Output = Result<S, Error>>,
+        keys: &Identities,
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Self, FoldError> {
         let invalid = || Error::Damaged("the bundle of the changes is invalid".into());
-        let Head { revision, db_bytes, db_sha256, segments } =
+        let Head { revision, cut, recipients, db_bytes, db_sha256, segments } =
             serde_json::from_slice(&part(&mut bundle).await?).map_err(|_| invalid())?;
-        let mut staged = Self::new(out, revision, space)?;
+        keys.check(&recipients)?;
+        let mut staged = Self::new(out, (revision, cut), keys, space)?;
         for name in segments {
             let segment = Segment::parse(&name).ok_or_else(invalid)?;
-            staged.add(segment, &part(&mut bundle).await?).await?;
+            staged.add(segment, part(&mut bundle).await?.into()).await?;
         }
-        staged.unpack(snapshot.await?, Expected { db_bytes, db_sha256 }).await?;
+        staged.unpack(snapshot.await?, Expected { db_bytes, db_sha256, recipients }).await?;
         Ok(staged)
     }
 }

@@ -153,7 +153,7 @@ impl Catalog {
         for (run, parts) in runs(self.segments.keys(), None) {
             let is_inside = |it: &&Backup| (run.after..=run.last).contains(&it.manifest.revision);
             let Some(base) = self.backups_of(&run.tag).find(is_inside) else { continue };
-            for (Segment { tag, after, last, from, until }, _) in timed_runs(parts) {
+            for (Segment { tag, after, last, from, until, .. }, _) in timed_runs(parts) {
                 let (first, from) = (after.max(base.manifest.revision), from.max(reached(base)));
                 all.extend((first <= last).then(|| Window {
                     tag,

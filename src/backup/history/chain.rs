@@ -5,13 +5,17 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::dial::Endpoint;
+use etcd_operator_types::Timestamp;
+use serde::{Deserialize, Serialize};
 use tokio::io::AsyncRead;
 
 use super::fold::{Fold, FoldError};
 use super::past::{Answer, Question};
-use super::segment::Segment;
+use super::segment::{self, Segment};
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::plain::{Expected, UnpackError, unpack};
 use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
@@ -25,15 +29,28 @@ pub struct Chain {
     pub snapshot: Backup,
     /// The segments after that, in order.
     pub segments: Vec<Segment>,
-    /// Where it ends.
+    /// Where it ends, at the latest.
     pub revision: i64,
+    pub(super) cut: Option<Cut>,
+}
+
+/// The end of a chain as a time. Only the segments tell its revision, and they may need a key.
+#[derive(Clone, Copy, Debug, Deserialize, Serialize)]
+pub(super) struct Cut {
+    pub(super) time: Timestamp,
+    /// A revision that had been reached by then.
+    pub(super) least: i64,
 }
 
 /// A chain in local files. They are removed when this is dropped.
 pub struct Staged {
     space: DiskReserve,
     segments: Vec<(Segment, PathBuf)>,
+    /// Its end, as far as the segments that were added tell.
     revision: i64,
+    /// The time at which it ends, and the highest revision that this can be.
+    cut: Option<(Timestamp, i64)>,
+    keys: Identities,
 }
 
 /// A plain snapshot of one revision.
@@ -60,10 +77,11 @@ impl Chain {
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Staged, FoldError> {
-        let mut staged = Staged::new(out, self.revision, space)?;
+        store.keys.check(&self.snapshot.manifest.recipients)?;
+        let mut staged = Staged::new(out, (self.revision, self.cut), &store.keys, space)?;
         // A recorder may merge the segments soon, so they come first.
         for segment in &self.segments {
-            staged.add(segment.clone(), &store.get(&segment.name()).await?).await?;
+            staged.add(segment.clone(), store.get(&segment.name()).await?).await?;
         }
         let stored = store.read(&self.snapshot.name).await?;
         staged.unpack(stored, self.snapshot.manifest.clone().into()).await?;
@@ -72,7 +90,12 @@ impl Chain {
 }
 
 impl Staged {
-    pub(super) fn new(out: &Path, revision: i64, space: &DiskReserve) -> Result<Self, Error> {
+    pub(super) fn new(
+        out: &Path,
+        (revision, cut): (i64, Option<Cut>),
+        keys: &Identities,
+        space: &DiskReserve,
+    ) -> Result<Self, Error> {
         let dir = out.with_extension("part");
         DirBuilder::new().mode(0o700).create(&dir).map_err(|error| {
             Error::Config(match error.kind() {
@@ -80,7 +103,19 @@ impl Staged {
                 _ => format!("cannot create {}: {error}", dir.display()),
             })
         })?;
-        Ok(Self { space: DiskReserve { dir, ..space.clone() }, segments: Vec::new(), revision })
+        Ok(Self {
+            space: DiskReserve { dir, ..space.clone() },
+            segments: Vec::new(),
+            revision: cut.map_or(revision, |cut| cut.least),
+            cut: cut.map(|cut| (cut.time, revision)),
+            keys: keys.clone(),
+        })
+    }
+
+    /// The revision at which it ends.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        self.revision
     }
 
     /// Like [`Chain::stage`], for the revisions that a member has not compacted yet.
@@ -92,8 +127,8 @@ impl Staged {
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Self, FoldError> {
-        let mut staged = Self::new(out, 0, space)?;
-        let taken = take_plain(etcd, &staged.base(), &staged.space).await;
+        let mut staged = Self::new(out, (0, None), &Identities::default(), space)?;
+        let taken = take_plain(etcd, &staged.base(), &[], &staged.space).await;
         taken.map_err(|error| Error::Source(error.to_string()))?;
         staged.revision = Db::open(&staged.base())?.revision()?;
         Ok(staged)
@@ -116,7 +151,18 @@ impl Staged {
         Fold { base, segments: &self.segments, revision: self.revision }
     }
 
-    pub(super) async fn add(&mut self, segment: Segment, bytes: &[u8]) -> Result<(), FoldError> {
+    pub(super) async fn add(&mut self, segment: Segment, stored: Bytes) -> Result<(), FoldError> {
+        let bytes = self.keys.decrypt_bytes(&segment.name(), stored)?;
+        if let Some((time, most)) =
+            self.cut.filter(|(time, _)| (segment.from..segment.until).contains(time))
+        {
+            segment::read::<Error>(&segment, &*bytes, |entry| {
+                if entry.time <= time.as_millis() {
+                    self.revision = self.revision.max(entry.revision.min(most));
+                }
+                Ok(())
+            })?;
+        }
         let file = self.space.dir.join(self.segments.len().to_string());
         self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
         tokio::fs::write(&file, bytes).await?;
@@ -130,7 +176,7 @@ impl Staged {
         expected: Expected,
     ) -> Result<(), FoldError> {
         let mut out = tokio::fs::File::create(self.base()).await?;
-        match unpack(stored, "", Some(expected), &mut out, &self.space).await {
+        match unpack(stored, "", Some(expected), &self.keys, &mut out, &self.space).await {
             Ok(_) => Ok(()),
             Err(UnpackError::Snapshot { source: Error::Damaged(why), .. }) => {
                 Err(FoldError::Base(format!("is damaged: {why}")))

@@ -5,11 +5,11 @@ use std::path::Path;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::catalog::{Catalog, Window};
-use super::chain::{Chain, Extracted};
+use super::catalog::{Catalog, Window, reached};
+use super::chain::{Chain, Cut, Extracted};
 use super::fold::FoldError;
 use super::moment::Moment;
-use super::segment::{self, Segment, tag_of};
+use super::segment::{Segment, tag_of};
 use crate::error::{Error, FailureReason};
 use crate::manifest::Manifest;
 use crate::plain::UnpackError;
@@ -35,7 +35,7 @@ pub async fn extract(
     }
     despite_merges(|| async move {
         let mut skipped = Vec::new();
-        for chain in Catalog::of(store).await?.chains(store, moment, zone).await? {
+        for chain in Catalog::of(store).await?.chains(moment, zone)? {
             match async { chain.stage(store, out, space).await?.write(out).await }.await {
                 Ok(extracted) => return Ok(Extracted { skipped, ..extracted }),
                 Err(FoldError::Base(why)) => {
@@ -69,59 +69,54 @@ impl Catalog {
     /// The chains that lead to a moment, the shortest first.
     ///
     /// # Errors
-    /// When the moment is in no window, or a segment cannot be read.
-    pub async fn chains(
-        &self,
-        store: &Store,
-        moment: Moment,
-        zone: &TimeZone,
-    ) -> Result<Vec<Chain>, Error> {
+    /// When the moment is in no window.
+    pub fn chains(&self, moment: Moment, zone: &TimeZone) -> Result<Vec<Chain>, Error> {
         let window = self.window_of(moment, zone)?;
-        let revision = match moment {
-            Moment::Latest => window.last,
-            Moment::Revision(revision) => revision,
-            Moment::Time(time) => self.revision_at(store, &window, time).await?,
+        let to = |revision| {
+            let newest_first = self.backups_of(&window.tag).rev();
+            Vec::from_iter(newest_first.filter_map(|snapshot| self.chain(snapshot, revision)))
         };
-        let newest_first = self.backups_of(&window.tag).rev();
-        Ok(newest_first.filter_map(|snapshot| self.chain(snapshot, revision)).collect())
+        let time = match moment {
+            Moment::Latest => return Ok(to(window.last)),
+            Moment::Revision(revision) => return Ok(to(revision)),
+            Moment::Time(time) => time,
+        };
+        let (least, open) = self.known_at(&window, time);
+        let most = open.iter().map(|it| it.last).fold(least, i64::max).min(window.last);
+        let mut chains = to(most);
+        chains.retain(|chain| chain.snapshot.manifest.revision <= least);
+        for chain in &mut chains {
+            // Another recorder may have received a revision earlier.
+            let others = open.iter().filter(|it| !chain.segments.contains(it));
+            chain.segments.extend(Vec::from_iter(others.map(|it| (*it).clone())));
+            chain.cut = Some(Cut { time, least });
+        }
+        Ok(chains)
     }
 
-    /// The chain from the previous snapshot to this one, unless there is a gap.
+    /// The chain from the previous snapshot to this one, unless there is a gap or the keys differ.
     #[must_use]
     pub fn chain_to(&self, later: &Manifest) -> Option<Chain> {
         let tag = tag_of(later);
         let previous = self.backups_of(&tag).rfind(|it| it.manifest.revision < later.revision)?;
         self.chain(previous, later.revision)
+            .filter(|_| previous.manifest.recipients == later.recipients)
     }
 
     fn chain(&self, snapshot: &Backup, revision: i64) -> Option<Chain> {
         let first = Some(snapshot.manifest.revision).filter(|first| *first <= revision)?;
         let segments = self.cover(&tag_of(&snapshot.manifest), first, revision)?;
         let segments = segments.into_iter().cloned().collect();
-        Some(Chain { snapshot: snapshot.clone(), segments, revision })
+        Some(Chain { snapshot: snapshot.clone(), segments, revision, cut: None })
     }
 
-    /// The last revision that had been received by this time.
-    async fn revision_at(
-        &self,
-        store: &Store,
-        window: &Window,
-        time: Timestamp,
-    ) -> Result<i64, Error> {
+    /// A revision that had been reached by this time, and the segments that were open then.
+    fn known_at(&self, window: &Window, time: Timestamp) -> (i64, Vec<&Segment>) {
         let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
-        let mut revision = window.first;
-        for segment in self.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time) {
-            if segment.until <= time {
-                revision = revision.max(segment.last);
-                continue;
-            }
-            segment::read::<Error>(segment, &*store.get(&segment.name()).await?, |entry| {
-                if entry.time <= time.as_millis() {
-                    revision = revision.max(entry.revision);
-                }
-                Ok(())
-            })?;
-        }
-        Ok(revision.min(window.last))
+        let started = self.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time);
+        let (closed, open): (Vec<_>, Vec<_>) = started.partition(|it| it.until <= time);
+        let snapshots = self.backups_of(&window.tag).filter(|it| reached(it) <= time);
+        let known = closed.iter().map(|it| it.last).chain(snapshots.map(|it| it.manifest.revision));
+        (known.fold(window.first, i64::max).min(window.last), open)
     }
 }

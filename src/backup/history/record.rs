@@ -20,6 +20,7 @@ use tokio::time::{sleep, timeout};
 use super::catalog::Catalog;
 use super::segment::{self, Encoder, Entry, Lease, Segment};
 use super::state::State;
+use crate::encryption::{Cipher, check_recipients};
 use crate::error::{Error, FailureReason, from_io};
 use crate::manifest::{ClusterLineage, Name};
 use crate::space::SpaceCheck;
@@ -153,6 +154,7 @@ impl Recorder<'_> {
     /// When no member responds or the store cannot be read at the start, or when the store has
     /// another history of this cluster. Other failures are retried.
     pub async fn run(&self) -> Result<Infallible, Error> {
+        check_recipients(&self.request.recipients)?;
         let (_, cluster, _) = self.source(self.request.cluster_id).await?;
         let tag = segment::tag(
             &self.request.backup,
@@ -215,11 +217,16 @@ impl Recorder<'_> {
         let newest = catalog.segments_of(tag).max_by_key(|it| (it.last, it.last - it.after));
         let Some(newest) = newest else { return Ok(End::default()) };
         let mut events = None;
-        let read =
-            segment::read::<Error>(newest, &*self.store.get(&newest.name()).await?, |entry| {
+        if !self.state.can_read(newest) {
+            return Ok(End { revision: newest.last, time, events });
+        }
+        let stored = self.store.get(&newest.name()).await?;
+        let read = self.cipher().own.decrypt_bytes(&newest.name(), stored).and_then(|plain| {
+            segment::read(newest, &*plain, |entry| {
                 events = Some(entry.events);
                 Ok(())
-            });
+            })
+        });
         if let Err(error) = read {
             self.tell(Notice::Failed(&error));
             return Ok(End { time, ..End::default() });
@@ -236,7 +243,8 @@ impl Recorder<'_> {
         let etcd = &etcd;
         self.tell(Notice::Watching(etcd.endpoint(), after));
         let from = (self.clock)().max(end.time);
-        let segment = Segment { tag: tag.to_owned(), after, last: after, from, until: from };
+        let (tag, is_encrypted) = (tag.to_owned(), !self.request.recipients.is_empty());
+        let segment = Segment { tag, after, last: after, from, until: from, is_encrypted };
         let (queue, mut queued) = mpsc::channel(QUEUE);
         let receive = async move {
             let mut open = Open {
@@ -314,6 +322,17 @@ impl Recorder<'_> {
         Ok((etcd, changes, current))
     }
 
+    pub(super) fn cipher(&self) -> &Cipher {
+        self.state.cipher.get_or_init(|| Cipher::new(&self.request.recipients))
+    }
+
+    pub(super) async fn put(&self, segment: &Segment, compressed: Vec<u8>) -> Result<(), Error> {
+        let bytes = self.cipher().encrypt_bytes(compressed)?;
+        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
+        self.state.wrote(segment);
+        self.store.put(&segment.name(), bytes).await
+    }
+
     async fn upload(
         &self,
         Pending { segment, entries, .. }: Pending,
@@ -328,8 +347,7 @@ impl Recorder<'_> {
         let encoded = encoded.await.map_err(std::io::Error::other).flatten();
         let (bytes, events) =
             encoded.map_err(|error| from_io("cannot compress a segment", &error))?;
-        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
-        self.store.put(&segment.name(), bytes).await?;
+        self.put(&segment, bytes).await?;
         let events = events.or(end.events.take().filter(|_| end.revision == segment.last));
         *end = End { revision: segment.last, time: segment.until, events };
         self.tell(Notice::Stored(&segment));

@@ -5,12 +5,14 @@
 
 use std::io::{self, BufReader, Read, Write as _};
 
+use bytes::Bytes;
 use etcd_operator_etcd::client::{Event, RecordHead};
 use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_types::Timestamp;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
+use crate::encryption::{ENCRYPTED, Identities};
 use crate::error::Error;
 use crate::manifest::{ClusterLineage, Manifest};
 use crate::stream::WINDOW_LOG;
@@ -37,6 +39,8 @@ pub struct Segment {
     pub from: Timestamp,
     /// The end of that time.
     pub until: Timestamp,
+    /// Whether it is encrypted.
+    pub is_encrypted: bool,
 }
 
 pub(super) fn tag(backup: &str, of: &ClusterLineage) -> String {
@@ -54,19 +58,22 @@ impl Segment {
     /// The name of its object in the store.
     #[must_use]
     pub fn name(&self) -> String {
-        let Self { tag, after, last, from, until } = self;
+        let Self { tag, after, last, from, until, is_encrypted } = self;
+        let encryption = if *is_encrypted { ENCRYPTED } else { "" };
         let (from, until) = (from.as_millis(), until.as_millis());
-        format!("{DIRECTORY}/{tag}-{after:012}-{last:012}-{from}-{until}{SUFFIX}")
+        format!("{DIRECTORY}/{tag}-{after:012}-{last:012}-{from}-{until}{SUFFIX}{encryption}")
     }
 
     /// Returns `None` if the name is not a segment's.
     #[must_use]
     pub fn parse(name: &str) -> Option<Self> {
-        let stem = name.strip_prefix(DIRECTORY)?.strip_prefix('/')?.strip_suffix(SUFFIX)?;
+        let (stem, _) = name.strip_prefix(DIRECTORY)?.strip_prefix('/')?.split_once(SUFFIX)?;
+        let is_encrypted = name.ends_with(ENCRYPTED);
         let [tag, after, last, from, until] = *Vec::from_iter(stem.split('-')) else { return None };
         let time = |text: &str| text.parse().ok().map(Timestamp::from_millis);
         let (tag, after, last) = (tag.to_owned(), after.parse().ok()?, last.parse().ok()?);
-        let segment = Self { tag, after, last, from: time(from)?, until: time(until)? };
+        let segment =
+            Self { tag, after, last, from: time(from)?, until: time(until)?, is_encrypted };
         let is_valid = segment.tag.bytes().all(|it| it.is_ascii_hexdigit()) && after <= last;
         Some(segment).filter(|it| is_valid && it.from <= it.until && it.name() == name)
     }
@@ -182,8 +189,8 @@ pub(super) fn read<E: From<Error>>(
 ///
 /// # Errors
 /// `Damaged` if it is truncated or altered, or was written under another name.
-pub fn verify(segment: &Segment, stored: &[u8]) -> Result<(), Error> {
-    read(segment, stored, |_| Ok(()))
+pub fn verify(segment: &Segment, stored: Bytes, keys: &Identities) -> Result<(), Error> {
+    read(segment, &*keys.decrypt_bytes(&segment.name(), stored)?, |_| Ok(()))
 }
 
 fn message<M: Message + Default>(input: &mut impl Read, hasher: &mut Sha256) -> io::Result<M> {
@@ -231,7 +238,7 @@ mod tests {
         let intact = entries(&segment, &bytes).unwrap();
         assert_eq!(intact.len(), 2);
         for at in 0..bytes.len() {
-            assert!(verify(&segment, &bytes[..at]).is_err(), "cut at {at}");
+            assert!(entries(&segment, &bytes[..at]).is_err(), "cut at {at}");
             for bit in 0..8 {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1 << bit;
@@ -244,10 +251,10 @@ mod tests {
     fn a_hole_a_surplus_and_another_name_are_errors() {
         for revisions in [&[8][..], &[8, 10], &[9, 8], &[8, 9, 10]] {
             let (segment, bytes) = stored(revisions);
-            assert!(verify(&segment, &bytes).is_err(), "{revisions:?}");
+            assert!(entries(&segment, &bytes).is_err(), "{revisions:?}");
         }
         let (segment, bytes) = stored(&[8, 9]);
-        let error = verify(&Segment { tag: "cd".into(), ..segment }, &bytes).unwrap_err();
+        let error = entries(&Segment { tag: "cd".into(), ..segment }, &bytes).unwrap_err();
         assert!(error.to_string().contains("was written as history/ab-"), "{error}");
     }
 }

@@ -1,6 +1,7 @@
 //! What a recorder has stored, for its owner to report.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use etcd_operator_api::backup::{Recording, RestorableWindow};
@@ -10,7 +11,11 @@ use tokio::sync::Notify;
 use super::catalog::{Catalog, Window};
 use super::record::Notice;
 use super::segment::Segment;
+use crate::encryption::Cipher;
 use crate::error::FailureReason;
+
+/// A segment is last merged when its hour has passed.
+const MERGED_WITHIN: Duration = Duration::from_secs(2 * 3600);
 
 /// A member restarts within this time, and the recorder catches up.
 const TOLERATED_LAG: Duration = Duration::from_secs(30);
@@ -21,6 +26,7 @@ pub struct State {
     known: Mutex<Known>,
     /// Starts a round of the upkeep.
     pub(super) due: Notify,
+    pub(super) cipher: OnceLock<Cipher>,
 }
 
 #[derive(Default)]
@@ -37,6 +43,8 @@ struct Known {
     shortened_until: Timestamp,
     /// Since when there has been too little space.
     short_since: Option<Timestamp>,
+    /// The recent encrypted segments that this recorder has written. It cannot read others.
+    readable: BTreeSet<Segment>,
 }
 
 impl Known {
@@ -57,7 +65,18 @@ impl State {
     /// The state of a recorder that starts now.
     #[must_use]
     pub fn new(now: Timestamp) -> Self {
-        Self { known: Mutex::new(Known { stored_at: now, ..Known::default() }), due: Notify::new() }
+        let known = Mutex::new(Known { stored_at: now, ..Known::default() });
+        Self { known, due: Notify::new(), cipher: OnceLock::new() }
+    }
+
+    pub(super) fn wrote(&self, segment: &Segment) {
+        let readable = &mut self.known().readable;
+        readable.retain(|it| segment.until.since(it.until) < MERGED_WITHIN);
+        readable.extend(segment.is_encrypted.then(|| segment.clone()));
+    }
+
+    pub(super) fn can_read(&self, segment: &Segment) -> bool {
+        !segment.is_encrypted || self.known().readable.contains(segment)
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -199,7 +218,14 @@ mod tests {
 
     fn store(state: &State, second: i64) {
         let (from, until) = (at(second - 5), at(second));
-        let segment = Segment { tag: "a".into(), after: second - 5, last: second, from, until };
+        let segment = Segment {
+            is_encrypted: false,
+            tag: "a".into(),
+            after: second - 5,
+            last: second,
+            from,
+            until,
+        };
         state.note(&Notice::Stored(&segment));
     }
 

@@ -78,7 +78,7 @@ impl Recorder<'_> {
     async fn round(&self, tag: &str) -> Result<(), Error> {
         let (announced, now) = (self.state.announced(), (self.clock)());
         let mut own = self.own(tag).await?;
-        let is_due = is_backup_due(&own, tag, self.window, now);
+        let is_due = is_backup_due(&own, tag, self.window, &self.request.recipients, now);
         let last = own.backups.last().filter(|_| is_due);
         let room = last.map_or(0, |it| it.manifest.db_bytes) + HEADROOM_BYTES;
         // A store that refuses deletions is still recorded into.
@@ -154,7 +154,10 @@ impl Recorder<'_> {
 
     async fn merge(&self, own: &Catalog, tag: &str, now: Timestamp) -> Result<(), Error> {
         let mut result = Ok(());
-        for (merged, parts) in merges(own, tag, now) {
+        let is_encrypted = !self.request.recipients.is_empty();
+        let is_readable =
+            |it: &&Segment| it.is_encrypted == is_encrypted && self.state.can_read(it);
+        for (merged, parts) in merges(own, own.segments_of(tag).filter(is_readable), now) {
             match self.merge_one(merged, parts).await {
                 // Another recorder has merged them.
                 Err(Error::Store { reason: FailureReason::StoreMissing, .. }) | Ok(()) => {}
@@ -169,7 +172,8 @@ impl Recorder<'_> {
     async fn merge_one(&self, merged: Segment, parts: Vec<&Segment>) -> Result<(), Error> {
         let (name, mut stored) = (merged.clone(), Vec::new());
         for &part in &parts {
-            stored.push((part.clone(), self.store.get(&part.name()).await?));
+            let bytes = self.store.get(&part.name()).await?;
+            stored.push((part.clone(), self.cipher().own.decrypt_bytes(&part.name(), bytes)?));
         }
         let failed = |error: std::io::Error| from_io("cannot compress a segment", &error);
         let bytes = tokio::task::spawn_blocking(move || {
@@ -183,9 +187,8 @@ impl Recorder<'_> {
             encoder.finish().map_err(failed)
         });
         let bytes = bytes.await.map_err(|error| failed(std::io::Error::other(error)))??;
-        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
-        self.store.put(&merged.name(), bytes).await?;
-        segment::verify(&merged, &self.store.get(&merged.name()).await?)?;
+        self.put(&merged, bytes).await?;
+        segment::verify(&merged, self.store.get(&merged.name()).await?, &self.cipher().own)?;
         for part in parts.into_iter().filter(|part| **part != merged) {
             self.store.delete(&part.name()).await?;
         }
@@ -207,7 +210,13 @@ impl Catalog {
     }
 }
 
-fn is_backup_due(catalog: &Catalog, tag: &str, window: Duration, now: Timestamp) -> bool {
+fn is_backup_due(
+    catalog: &Catalog,
+    tag: &str,
+    window: Duration,
+    recipients: &[String],
+    now: Timestamp,
+) -> bool {
     let Some((run, parts)) = runs(catalog.segments_of(tag), None).pop() else { return false };
     let Some(base) = catalog.backups_of(tag).rfind(|it| it.manifest.revision >= run.after) else {
         return true;
@@ -215,17 +224,18 @@ fn is_backup_due(catalog: &Catalog, tag: &str, window: Duration, now: Timestamp)
     let later = parts.into_iter().filter(|it| it.after >= base.manifest.revision);
     let changed: u64 = later.filter_map(|it| catalog.segments.get(it)).sum();
     now.since(reached(base)) >= window / SNAPSHOTS
+        || base.manifest.recipients != recipients
         || changed >= base.manifest.bytes.max(LEAST_CHANGE)
 }
 
 /// The segments to write, each with those that it replaces.
 fn merges<'a>(
     catalog: &'a Catalog,
-    tag: &'a str,
+    segments: impl Iterator<Item = &'a Segment>,
     now: Timestamp,
 ) -> Vec<(Segment, Vec<&'a Segment>)> {
     let mut periods = BTreeMap::<_, Vec<(u64, Vec<&Segment>)>>::new();
-    for segment in catalog.segments_of(tag) {
+    for segment in segments {
         let size = catalog.segments.get(segment).copied().unwrap_or_default();
         let passed = PERIODS.into_iter().find_map(|length| {
             let number = |time: Timestamp| time.as_millis() / 1000 / length.as_secs();

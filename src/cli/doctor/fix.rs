@@ -238,6 +238,7 @@ impl Run<'_> {
             lineage: 0,
             timeout: WORK_TIMEOUT,
             operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            recipients: Vec::new(),
         };
         let (client, store) = (self.voter()?, Store::directory(dir)?);
         let taken = with_bar("read from etcd", async |progress| {

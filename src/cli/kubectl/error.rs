@@ -35,6 +35,8 @@ pub(super) enum KubectlError {
          selects another cluster"
     )]
     NotInstalled(String),
+    #[error("--identity: no agent can receive a key; upgrade the operator and its CRDs")]
+    NoAgentKey,
     #[error("the API rejected the request: {0}")]
     Rejected(String),
     #[error("{0}")]

@@ -6,7 +6,7 @@ use clap::Args;
 use etcd_operator_api::backup::{Bucket, restorable};
 use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
-use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdRestore};
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
 use etcd_operator_backup::history::{Moment, check_reported, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_client::process::shutdown_signal;
@@ -20,6 +20,7 @@ use super::format::{age, name_suffix};
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
+use crate::identity::IdentityFlag;
 use crate::output::errln;
 use crate::snapshot::To;
 
@@ -59,6 +60,8 @@ pub(super) struct Restore {
     node: Option<String>,
     #[command(flatten)]
     to: To,
+    #[command(flatten)]
+    identity: IdentityFlag,
     /// Confirm that all writes since the backup will be lost, in every namespace.
     #[arg(long)]
     may_lose_writes: bool,
@@ -74,11 +77,12 @@ impl Restore {
         let backup = self.get_backup(session, &cluster).await?;
         let (path, node) = (self.path.as_deref(), self.node.as_deref());
         let (to, now) = (self.to.to, clock::now());
-        let (spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, to, now)?;
+        let (mut spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, to, now)?;
         if !self.may_lose_writes {
             return Err(KubectlError::RestoreNotConfirmed { cluster, backup: what });
         }
         check_ready(object, &session.namespace)?;
+        spec.sealed_identity = self.seal_identity(session).await?;
 
         let name = format!("restore-{}", name_suffix(clock::now()));
         let cancel = format!("kubectl -n {} delete etcdrestore {name}", session.namespace);
@@ -113,6 +117,18 @@ impl Restore {
                 Ok(Verdict::Progressing)
             }
         }
+    }
+
+    /// Encrypts the keys for all agents, because the controller chooses the node.
+    async fn seal_identity(&self, session: &Session) -> Result<Option<String>, KubectlError> {
+        let keys = self.identity.keys();
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let members: Vec<EtcdMember> = session.list(&ListParams::default()).await?;
+        let agents = members.into_iter().filter_map(|member| member.status?.agent_recipient);
+        let agents = Vec::from_iter(std::collections::BTreeSet::from_iter(agents));
+        keys.seal(&agents).map(Some).map_err(|_| KubectlError::NoAgentKey)
     }
 
     /// The named EtcdBackup. It must belong to `cluster`, as a namespace may have several clusters.
@@ -229,6 +245,7 @@ fn restore_spec(
         abs: None,
         gcs: None,
         to: moment.to_api(),
+        sealed_identity: None,
     };
     let recorded = recordings.first().map(|copy| copy.path.as_str());
     let location =

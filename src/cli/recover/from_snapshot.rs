@@ -22,6 +22,7 @@ use super::preconditions::{
 use super::report::Report;
 use super::request::{RebuildFlags, Request, next_lineage};
 use super::target::Target;
+use crate::identity::IdentityFlag;
 use crate::mode::Mode;
 use crate::output::outln;
 use crate::snapshot::To;
@@ -37,6 +38,8 @@ pub(super) struct FromSnapshot {
     snapshot: Location,
     #[command(flatten)]
     to: To,
+    #[command(flatten)]
+    identity: IdentityFlag,
     /// CA certificates for the URL's server, in PEM format. Default: the public CAs.
     #[arg(long, value_name = "FILE")]
     url_ca: Option<PathBuf>,
@@ -117,20 +120,23 @@ impl FromSnapshot {
 
     /// Returns the size of the snapshot.
     async fn unpack(&self, paths: &Paths, out: &Path) -> Result<u64, RecoverError> {
+        let keys = self.identity.keys();
         if let Some(dir) = self.history()? {
             let space =
                 DiskReserve { dir: paths.recovery(), percent: 0, bytes: 2 * WAL_SEGMENT_BYTES };
-            let extracted = self.to.extract(dir, out, &space).await;
+            let extracted = self.to.extract(dir, keys, out, &space).await;
             return Ok(extracted.map_err(RecoverError::History)?.db_bytes);
         }
         let space = DataDisk(paths);
         match &self.snapshot {
-            Location::File(file) => Ok(make_plain(file, out, &space).await?.db_bytes),
+            Location::File(file) => Ok(make_plain(file, &keys, out, &space).await?.db_bytes),
             Location::Url(url) => {
                 let read = |ca: &Path| std::fs::read(ca).map_err(RecoverError::file(ca));
                 let ca = self.url_ca.as_deref().map(read).transpose()?;
                 let body = fetch(url, ca.as_deref(), None).await.map_err(RecoverError::Download)?;
-                Ok(write_plain(body, &self.snapshot.to_string(), None, out, &space).await?.db_bytes)
+                Ok(write_plain(body, &self.snapshot.to_string(), None, &keys, out, &space)
+                    .await?
+                    .db_bytes)
             }
         }
     }

@@ -8,6 +8,7 @@ use etcd_operator_backup::{DiskReserve, Expected, counted, write_plain};
 use super::error::SnapshotError;
 use super::moment::To;
 use super::read::{open, parent, with_bar};
+use crate::identity::IdentityFlag;
 use crate::output::outln;
 
 /// Enough free space for the next log segment of an etcd on the same disk.
@@ -22,6 +23,8 @@ pub(super) struct Get {
     out: PathBuf,
     #[command(flatten)]
     to: To,
+    #[command(flatten)]
+    identity: IdentityFlag,
 }
 
 impl Get {
@@ -29,15 +32,23 @@ impl Get {
         let reserve =
             DiskReserve { dir: parent(&self.out).to_owned(), percent: 0, bytes: RESERVE_BYTES };
         let (bytes, sha256) = if self.to.applies_to(&self.backup)? {
-            let extracted = self.to.extract(&self.backup, &self.out, &reserve).await?;
+            let extracted =
+                self.to.extract(&self.backup, self.identity.keys(), &self.out, &reserve).await?;
             (extracted.db_bytes, extracted.db_sha256)
         } else {
             let (file, size, manifest) = open(&self.backup).await?;
             let name = self.backup.display().to_string();
             let expected = manifest.map(Expected::from);
             let verified = with_bar("read", async |progress| {
-                write_plain(counted(file, size, progress), &name, expected, &self.out, &reserve)
-                    .await
+                write_plain(
+                    counted(file, size, progress),
+                    &name,
+                    expected,
+                    &self.identity.keys(),
+                    &self.out,
+                    &reserve,
+                )
+                .await
             })
             .await?;
             (verified.db_bytes, verified.db_sha256)

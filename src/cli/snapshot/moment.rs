@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use etcd_operator_backup::history::{Catalog, Extracted, Moment, extract, local_zone};
-use etcd_operator_backup::{DiskReserve, Error, Store};
+use etcd_operator_backup::{DiskReserve, Error, Identities, Store};
 use etcd_operator_client::clock;
 
 use crate::output::errln;
@@ -45,11 +45,12 @@ impl To {
     pub(crate) async fn extract(
         &self,
         dir: &Path,
+        keys: Identities,
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Extracted, Error> {
         let moment = self.describe(dir).await?;
-        let store = Store::directory(dir)?;
+        let store = Store::directory(dir)?.with_keys(keys);
         let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
         extracted.skipped.iter().for_each(|why| errln!("used an older snapshot, because {why}"));
         errln!("extracted {moment}; the snapshot has revision {}", extracted.revision);

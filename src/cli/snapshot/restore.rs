@@ -11,6 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::error::SnapshotError;
 use super::moment::To;
 use super::read::{open, parent, with_bar};
+use crate::identity::IdentityFlag;
 use crate::output::{outln, size};
 
 #[derive(Args)]
@@ -22,6 +23,8 @@ pub(super) struct Restore {
     data_dir: PathBuf,
     #[command(flatten)]
     to: To,
+    #[command(flatten)]
+    identity: IdentityFlag,
     /// The etcdutl binary, of the same version as the etcd that will run.
     #[arg(long, default_value = "etcdutl", value_name = "PROGRAM")]
     etcdutl: PathBuf,
@@ -78,7 +81,8 @@ impl Restore {
         reserve: &DiskReserve,
     ) -> Result<(u64, String), SnapshotError> {
         if self.to.applies_to(&self.backup)? {
-            let extracted = self.to.extract(&self.backup, snapshot, reserve).await?;
+            let extracted =
+                self.to.extract(&self.backup, self.identity.keys(), snapshot, reserve).await?;
             return Ok((extracted.db_bytes, extracted.db_sha256));
         }
         let mut out =
@@ -87,7 +91,15 @@ impl Restore {
         let name = self.backup.display().to_string();
         let expected = manifest.map(Expected::from);
         let verified = with_bar("read", async |progress| {
-            unpack(counted(file, length, progress), &name, expected, &mut out, reserve).await
+            unpack(
+                counted(file, length, progress),
+                &name,
+                expected,
+                &self.identity.keys(),
+                &mut out,
+                reserve,
+            )
+            .await
         });
         Ok(verified.await.map(|it| (it.db_bytes, it.db_sha256))?)
     }

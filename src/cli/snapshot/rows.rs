@@ -17,15 +17,17 @@ pub(super) struct Row {
 impl Row {
     /// A backup in `dir`, as its manifest describes it.
     pub(super) fn of_backup(dir: &Path, backup: &Backup) -> Self {
-        let manifest = &backup.manifest;
+        Self::of_manifest(&dir.join(backup.name.data()), &backup.manifest)
+    }
+
+    pub(super) fn of_manifest(file: &Path, manifest: &Manifest) -> Self {
         let verified = Verified {
             bytes: manifest.bytes,
             sha256: manifest.sha256.clone(),
             db_bytes: manifest.db_bytes,
             db_sha256: manifest.db_sha256.clone(),
         };
-        let file = dir.join(backup.name.data()).display().to_string();
-        Self { file, verified, manifest: Some(manifest.clone()) }
+        Self { file: file.display().to_string(), verified, manifest: Some(manifest.clone()) }
     }
 }
 

@@ -56,6 +56,9 @@ pub(super) struct Save {
         value_parser = clap::value_parser!(u64).range(600..=2_678_400)
     )]
     continuous: Option<u64>,
+    /// Encrypt to this public key of age. May be repeated.
+    #[arg(long, short = 'r', value_name = "KEY")]
+    recipient: Vec<String>,
     #[command(flatten)]
     format: Format,
 }
@@ -73,6 +76,7 @@ impl Save {
             lineage: 0,
             timeout: TIMEOUT,
             operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+            recipients: self.recipient.clone(),
         };
         let reserve = DiskReserve::new(self.dir.clone(), 1);
         if let Some(seconds) = self.continuous {

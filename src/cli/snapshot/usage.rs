@@ -12,11 +12,12 @@ use tokio::io::AsyncWriteExt as _;
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::{open, with_bar};
+use crate::identity::IdentityFlag;
 use crate::output::Format;
 use crate::usage::show;
 
-/// How files that zstd and gzip have written begin.
-const COMPRESSED: [[u8; 2]; 2] = [[0x28, 0xb5], [0x1f, 0x8b]];
+/// How files that zstd, gzip and age have written begin.
+const PACKED: [[u8; 2]; 3] = [[0x28, 0xb5], [0x1f, 0x8b], *b"ag"];
 /// A snapshot is a database of whole pages, followed by its SHA-256.
 const DIGEST_BYTES: u64 = 32;
 
@@ -30,6 +31,8 @@ pub(super) struct ShowUsage {
     #[arg(long, env = "TMPDIR", default_value = "/var/tmp", value_name = "DIR")]
     temp_dir: PathBuf,
     #[command(flatten)]
+    identity: IdentityFlag,
+    #[command(flatten)]
     format: Format,
 }
 
@@ -41,7 +44,7 @@ impl ShowUsage {
         let mut magic = Vec::new();
         (&plain).take(2).read_to_end(&mut magic).map_err(SnapshotError::file(path))?;
         let (stored, size, manifest) = open(path).await?;
-        if COMPRESSED.iter().any(|it| *it == *magic) {
+        if PACKED.iter().any(|it| *it == *magic) {
             plain = self.unpack(path, stored, size, manifest.map(Expected::from)).await?;
         } else if size % 512 == DIGEST_BYTES {
             let read = with_bar("read", async |progress| {
@@ -77,7 +80,15 @@ impl ShowUsage {
             DiskReserve { dir: dir.clone(), percent: 0, bytes: RESERVE_BYTES },
         );
         with_bar("read", async |progress| {
-            unpack(counted(stored, size, progress), &name, expected, &mut out, &reserve).await
+            unpack(
+                counted(stored, size, progress),
+                &name,
+                expected,
+                &self.identity.keys(),
+                &mut out,
+                &reserve,
+            )
+            .await
         })
         .await?;
         out.flush().await.map_err(SnapshotError::file(dir))?;

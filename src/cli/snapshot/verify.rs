@@ -4,11 +4,14 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_backup::history::{self, Catalog};
-use etcd_operator_backup::{FailureReason, LARGEST_SNAPSHOT, Store, counted, verify_up_to};
+use etcd_operator_backup::{
+    FailureReason, Identities, LARGEST_SNAPSHOT, Store, counted, digest, verify_up_to,
+};
 
 use super::error::SnapshotError;
 use super::read::{open, with_bar};
 use super::rows::{Row, print};
+use crate::identity::IdentityFlag;
 use crate::output::{Format, errln};
 
 #[derive(Args)]
@@ -17,12 +20,14 @@ pub(super) struct Verify {
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
     #[command(flatten)]
+    identity: IdentityFlag,
+    #[command(flatten)]
     format: Format,
 }
 
 impl Verify {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let mut files = Vec::new();
+        let (mut files, keys) = (Vec::new(), &self.identity.keys());
         let mut all_intact = true;
         for path in &self.paths {
             if !path.is_dir() {
@@ -31,7 +36,7 @@ impl Verify {
             }
             let store = Store::directory(path)?;
             let listing = store.list().await?;
-            all_intact &= verify_segments(&store).await?;
+            all_intact &= verify_segments(&store, keys).await?;
             if listing.backups.is_empty() {
                 errln!("{}: no backups found", path.display());
                 all_intact = false;
@@ -44,7 +49,7 @@ impl Verify {
         }
         let mut rows = Vec::new();
         for file in files {
-            match verify_file(&file).await {
+            match verify_file(&file, keys).await {
                 Ok(row) => rows.push(row),
                 Err(error) => {
                     errln!("{}: {error}", file.display());
@@ -58,10 +63,16 @@ impl Verify {
 }
 
 /// Returns whether the changes of a continuous backup are intact.
-async fn verify_segments(store: &Store) -> Result<bool, SnapshotError> {
+async fn verify_segments(store: &Store, keys: &Identities) -> Result<bool, SnapshotError> {
     let mut all_intact = true;
-    for segment in Catalog::of(store).await?.segments.into_keys() {
-        match store.get(&segment.name()).await.and_then(|it| history::verify(&segment, &it)) {
+    let segments = Catalog::of(store).await?.segments.into_keys();
+    let (skipped, readable): (Vec<_>, Vec<_>) =
+        segments.partition(|segment| segment.is_encrypted && keys.is_empty());
+    if !skipped.is_empty() {
+        errln!("{} encrypted segments were not verified; pass --identity FILE", skipped.len());
+    }
+    for segment in readable {
+        match store.get(&segment.name()).await.and_then(|it| history::verify(&segment, it, keys)) {
             // One that is missing has just been merged.
             Err(error) if error.reason() != FailureReason::StoreMissing => {
                 errln!("{error}");
@@ -74,11 +85,26 @@ async fn verify_segments(store: &Store) -> Result<bool, SnapshotError> {
 }
 
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.
-async fn verify_file(path: &Path) -> Result<Row, SnapshotError> {
+async fn verify_file(path: &Path, keys: &Identities) -> Result<Row, SnapshotError> {
     let (file, size, manifest) = open(path).await?;
+    if let Some(manifest) = manifest.as_ref().filter(|it| !it.recipients.is_empty()) {
+        if keys.is_empty() {
+            let read =
+                with_bar("read", async |progress| digest(counted(file, size, progress)).await);
+            if read.await? != (manifest.bytes, manifest.sha256.clone()) {
+                return Err(SnapshotError::ManifestMismatch);
+            }
+            errln!(
+                "{}: matches its manifest; to decrypt it too, pass --identity FILE",
+                path.display()
+            );
+            return Ok(Row::of_manifest(path, manifest));
+        }
+        keys.check(&manifest.recipients)?;
+    }
     let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
     let verified = with_bar("read", async |progress| {
-        verify_up_to(limit, counted(file, size, progress), &mut tokio::io::sink()).await
+        verify_up_to(limit, counted(file, size, progress), keys, &mut tokio::io::sink()).await
     })
     .await?;
     if let Some(manifest) = &manifest

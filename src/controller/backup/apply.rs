@@ -57,6 +57,7 @@ pub(super) async fn request_backup(
         spec.backups.retain(|other| other.name != request.name && is_needed(other, &all));
         if spec.backups.len() < MAX_REQUESTS {
             spec.backups.push(request.clone());
+            spec.recipients = cluster.spec.recipients();
         }
     };
     Ok(members::change(context, member, edit).await?.spec.backups.contains(&request))
@@ -140,6 +141,7 @@ pub(super) fn describe(
         lineage,
         timeout: observe::timeout(backup),
         operator_version: env!("CARGO_PKG_VERSION").to_owned(),
+        recipients: cluster.spec.recipients(),
     }
 }
 
@@ -157,6 +159,17 @@ async fn sign_drill(
     Ok(Some(remote))
 }
 
+/// The keys for a drill. It also checks that they are not the only ones.
+pub(super) async fn drill_identity(
+    context: &Context,
+    cluster: &EtcdCluster,
+    member: &EtcdMember,
+) -> Result<String, StoreError> {
+    let keys = stores::identities(context, cluster).await?;
+    stores::check_key_elsewhere(&keys, cluster)?;
+    Ok(stores::seal_for(&keys, member)?)
+}
+
 /// Requests a drill from a node. Returns `false` if the node is running the drill of another
 /// EtcdBackup, or the object store is unavailable.
 pub(super) async fn request_drill(
@@ -164,6 +177,7 @@ pub(super) async fn request_drill(
     backup: &EtcdBackup,
     member: &EtcdMember,
     drill: &Drill,
+    sealed_identity: &str,
 ) -> Result<bool> {
     if let Some(other) = &member.spec.drill {
         let all = observe::all_backups(context).await?;
@@ -179,7 +193,12 @@ pub(super) async fn request_drill(
             return Ok(false);
         }
     };
-    let request = DrillRequest { id: drill.id.clone(), path: drill.path.clone(), remote };
+    let request = DrillRequest {
+        id: drill.id.clone(),
+        path: drill.path.clone(),
+        remote,
+        sealed_identity: sealed_identity.into(),
+    };
     members::change(context, member, |spec| spec.drill = Some(request.clone())).await?;
     Ok(true)
 }

@@ -104,6 +104,9 @@ async fn on_nodes(
         let edit = |spec: &mut EtcdMemberSpec| {
             spec.recordings.retain(|other| other.name != request.name);
             spec.recordings.extend(is_chosen.then(|| request.clone()));
+            if is_chosen {
+                spec.recipients = cluster.spec.recipients();
+            }
             spec.recordings.sort_by(|a, b| a.name.cmp(&b.name));
         };
         members::change(context, member, edit).await?;

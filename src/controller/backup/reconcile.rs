@@ -14,6 +14,7 @@ use super::{apply, continuous, observe, status};
 use crate::context::Context;
 use crate::error::{AFTER_ERROR, Result};
 use crate::objects::{clusters, members};
+use crate::stores::StoreError;
 use crate::uploads::UploadState;
 
 /// The longest requeue interval. The clock may be set, and not every change is watched.
@@ -168,19 +169,26 @@ async fn reconcile_drill(context: &Context, backup: &EtcdBackup, now: Timestamp)
         None => None,
     };
     let on_node = member.as_ref().zip(running);
-    match observe::drills(backup, spec, cluster, member.as_ref(), now).decide() {
+    match observe::drills(backup, spec, cluster.clone(), member.as_ref(), now).decide() {
         drill::Action::WaitUntil(due) => return Ok(until(due, now)),
         drill::Action::Postpone => return Ok(RESYNC),
         drill::Action::Start { node, path } => {
             status::start_drill(context, backup, node, path, now).await?
         }
         drill::Action::Request => {
-            if let Some((member, drill)) = on_node
-                && !apply::request_drill(context, backup, member, drill).await?
-            {
-                return Ok(AFTER_ERROR);
+            let Some(((member, drill), cluster)) = on_node.zip(cluster.as_ref()) else {
+                return Ok(WHILE_DRILLING);
+            };
+            match apply::drill_identity(context, cluster, member).await {
+                Ok(keys) if apply::request_drill(context, backup, member, drill, &keys).await? => {
+                    return Ok(WHILE_DRILLING);
+                }
+                Ok(_) | Err(StoreError::SecretUnreadable { .. }) => return Ok(AFTER_ERROR),
+                Err(error) => {
+                    let outcome = drill::Outcome::Failed(error.to_string());
+                    status::finish_drill(context, backup, outcome, now).await?;
+                }
             }
-            return Ok(WHILE_DRILLING);
         }
         drill::Action::Wait => return Ok(WHILE_DRILLING),
         drill::Action::Finish(outcome) => {

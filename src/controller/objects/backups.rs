@@ -1,5 +1,6 @@
 //! Requests in an EtcdMember for a backup on its node.
 
+use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::{BackupReport, BackupRequest, EtcdMember, EtcdMemberSpec};
 use etcd_operator_types::Timestamp;
 
@@ -14,6 +15,7 @@ const KEEP: u32 = 3;
 /// for an EtcdBackup's. An earlier request of that kind is replaced.
 pub(crate) async fn request(
     context: &Context,
+    cluster: &EtcdCluster,
     member: &EtcdMember,
     kind: Request,
     timeout_seconds: i64,
@@ -30,6 +32,7 @@ pub(crate) async fn request(
     let edit = |spec: &mut EtcdMemberSpec| {
         spec.backups.retain(|other| other.name != request.name);
         spec.backups.push(request.clone());
+        spec.recipients = cluster.spec.recipients();
     };
     members::change(context, member, edit).await?;
     Ok(request.id)

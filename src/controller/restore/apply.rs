@@ -12,6 +12,7 @@ use super::history;
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{Request, backups, clusters, members};
+use crate::stores;
 
 /// Records that a restore must never start, even if a tool re-creates its object.
 pub(super) async fn reject(
@@ -70,9 +71,27 @@ pub(super) async fn request_verification(
         commit: false,
         before: cluster.status.as_ref().map(history::for_record).unwrap_or_default(),
         remote,
+        sealed_identity: sealed_identity(context, restore, cluster, member).await,
         cluster_uid: cluster.uid().filter(|_| !accepts_any_cluster).unwrap_or_default(),
     };
     members::change(context, member, |spec| spec.restore = Some(request.clone())).await.map(drop)
+}
+
+/// An unusable Secret does not prevent the restore, because the backup may need no key.
+async fn sealed_identity(
+    context: &Context,
+    restore: &EtcdRestore,
+    cluster: &EtcdCluster,
+    member: &EtcdMember,
+) -> String {
+    if let Some(sealed) = &restore.spec.sealed_identity {
+        return sealed.clone();
+    }
+    let keys = stores::identities(context, cluster).await;
+    let sealed = keys.and_then(|keys| Ok(stores::seal_for(&keys, member)?));
+    sealed
+        .inspect_err(|error| tracing::warn!(%error, "restoring without a key"))
+        .unwrap_or_default()
 }
 
 pub(super) async fn record_verified(
@@ -85,9 +104,15 @@ pub(super) async fn record_verified(
 }
 
 /// Requests the backup of the data that will be replaced.
-pub(super) async fn request_backup(context: &Context, member: &EtcdMember) -> Result<()> {
+pub(super) async fn request_backup(
+    context: &Context,
+    cluster: &EtcdCluster,
+    member: &EtcdMember,
+) -> Result<()> {
     let timeout = BACKUP_TIMEOUT.as_secs().cast_signed();
-    backups::request(context, member, Request::BeforeRestore, timeout, clock::now()).await.map(drop)
+    backups::request(context, cluster, member, Request::BeforeRestore, timeout, clock::now())
+        .await
+        .map(drop)
 }
 
 pub(super) async fn withdraw_backup(context: &Context, member: &EtcdMember) -> Result<()> {

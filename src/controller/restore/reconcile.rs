@@ -92,7 +92,7 @@ async fn advance(
             Status::paused()
         }
         Step::BackUp => {
-            apply::request_backup(context, &member).await?;
+            apply::request_backup(context, cluster, &member).await?;
             Status::pending(Pending::Backup)
         }
         Step::Announce => {

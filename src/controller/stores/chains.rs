@@ -47,8 +47,7 @@ pub(crate) async fn sign_moment(
         Moment::from_api(restore.spec.to.as_deref().unwrap_or_default())?,
     );
     let (chain, bundle) = despite_merges(|| async move {
-        let chains =
-            catalog(store, restore, cluster).await?.chains(store, moment, &TimeZone::UTC).await?;
+        let chains = catalog(store, restore, cluster).await?.chains(moment, &TimeZone::UTC)?;
         let none = || Error::Config("no snapshot leads to that moment".into());
         let chain = chains.into_iter().next().ok_or_else(none)?;
         chain.bundle(store, clock::now()).await.map(|bundle| (chain, bundle))

@@ -73,6 +73,7 @@ fn a_prefix_never_resolves_to_the_backup_of_another_cluster() {
             db_bytes: 1,
             db_sha256: String::new(),
             operator_version: String::new(),
+            recipients: Vec::new(),
         };
         Backup { name, manifest }
     };

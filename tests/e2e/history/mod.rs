@@ -3,9 +3,45 @@
 mod restore;
 mod undelete;
 
+use serde_json::json;
+
 use crate::support::Fixture;
 use crate::support::kubeadm::LIMIT;
-use crate::support::objects::status;
+use crate::support::objects::{NAMESPACE, kubectl, status};
+
+/// The private key of [`RECIPIENT`].
+const KEY_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/format-3/test-key.txt");
+const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
+const OTHER_RECIPIENT: &str = "age19kstqhxe096ypl8tdsf44xjw03hzp6tl6x7wlq8cfkc3aa50mf7s3h7jr9";
+
+/// Returns the error of the API server, if it rejects that.
+fn set_encryption(fixture: &Fixture, encryption: &serde_json::Value) -> Option<String> {
+    let patch = json!({"spec": {"backupEncryption": encryption}}).to_string();
+    let args = ["patch", "etcd", "kube-etcd", "-n", NAMESPACE, "--type=merge", "-p", &patch];
+    fixture.bed.kubectl(&args).err().map(|error| error.to_string())
+}
+
+/// Encrypts the backups, and waits until `default` has started anew.
+fn encrypt(fixture: &Fixture) {
+    let both = json!({"recipients": [RECIPIENT, OTHER_RECIPIENT]});
+    assert_eq!(set_encryption(fixture, &both), None);
+    fixture.until("default has an encrypted snapshot", LIMIT, || {
+        let path = kubectl(
+            fixture,
+            &[
+                "get",
+                "etcdbackup",
+                "default",
+                "-n",
+                NAMESPACE,
+                "-o",
+                "jsonpath={.status.newest[0].path}",
+            ],
+        );
+        path.ends_with(".db.zst.age")
+    });
+    until_recorded(fixture, "default", 1);
+}
 
 /// Waits until this many copies of a continuous backup can restore the present.
 fn until_recorded(fixture: &Fixture, backup: &str, copies: usize) {

@@ -9,7 +9,7 @@ use etcd_operator_bed::layout::HOST_IP;
 use etcd_operator_bed::stores::{BUCKET, Server};
 use serde_json::json;
 
-use super::until_recorded;
+use super::{KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded};
 use crate::support::backups::{bucket, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
@@ -30,11 +30,14 @@ fn record_into(fixture: &Fixture, server: &Server) {
     until_recorded(fixture, "far", 1);
 }
 
-fn restore(fixture: &Fixture, backup: &str, to: &str, members: usize) {
-    fixture.plugin(&["restore", backup, "--to", to, "--may-lose-writes"], 0, &["is restored"]);
-    fixture.until("all members are back", LIMIT, || {
-        status(fixture, "etcd", "kube-etcd")["size"] == members
-    });
+fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str]) {
+    fixture.plugin(
+        &[&["restore", backup, "--to", to, "--may-lose-writes"], flags].concat(),
+        0,
+        &["is restored"],
+    );
+    fixture
+        .until("all members are back", LIMIT, || status(fixture, "etcd", "kube-etcd")["size"] == 1);
     fixture.wait_for("Ready", LIMIT);
 }
 
@@ -50,7 +53,16 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
     };
     // The pivot has created it.
     until_recorded(&fixture, "default", 1);
+    let alone = json!({"recipients": [RECIPIENT], "identitySecret": "etcd-backup"});
+    assert!(set_encryption(&fixture, &alone).unwrap().contains("add a second recipient"));
+    encrypt(&fixture);
     record_into(&fixture, &server);
+    let identity = json!({"stringData": {"identity": std::fs::read_to_string(KEY_FILE).unwrap()}});
+    kubectl(
+        &fixture,
+        &["patch", "secret", "etcd-backup", "-n", NAMESPACE, "-p", &identity.to_string()],
+    );
+    assert_eq!(set_encryption(&fixture, &json!({"identitySecret": "etcd-backup"})), None);
     fixture.plugin(&["backups"], 0, &["RESTORABLE", " to now"]);
 
     // So much is written that new snapshots are due.
@@ -88,7 +100,7 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
         1,
         &["before the first window"],
     );
-    restore(&fixture, "far", &revision, 1);
+    restore(&fixture, "far", &revision, &[]);
     assert_eq!(markers(&fixture), ["1"]);
 
     // That was too early. The history from before the restore is still there.
@@ -100,7 +112,20 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
             .flatten()
             .any(|it| it["firstRevision"].as_i64() > Some(1_000_000_000))
     });
-    restore(&fixture, "default", &time, 1);
+    assert_eq!(set_encryption(&fixture, &json!({"identitySecret": null})), None);
+    fixture.plugin(
+        &["restore", "default", "--to", &time, "--may-lose-writes"],
+        3,
+        &[RECIPIENT, "--identity"],
+    );
+    restore(&fixture, "default", &time, &["--identity", KEY_FILE]);
+    let node = &fixture.bed.options().all()[0];
+    let automatic =
+        fixture.files(node, "var/lib/etcd-operator/kube-system/kube-etcd/backups/before-restore");
+    assert!(
+        !automatic.is_empty() && automatic.iter().all(|it| it.contains(".age")),
+        "{automatic:?}"
+    );
     assert_eq!(markers(&fixture), ["1", "2"]);
 
     kubectl(&fixture, &["delete", "etcdbackups", "--all", "-n", NAMESPACE]);

@@ -6,7 +6,7 @@ use std::time::Instant;
 use etcd_operator_bed::layout::{OPERATOR_IMAGE, PAUSE_IMAGE};
 use serde_json::{Value, json};
 
-use super::until_recorded;
+use super::{KEY_FILE, encrypt, until_recorded};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl};
 use crate::support::workload::{RATE, assert_unnoticed};
@@ -146,12 +146,13 @@ fn a_namespace_is_looked_at_and_brought_back_and_so_are_a_definition_and_a_helm_
         fixture.plugin(&["history", "secret/password", "-n", "shop", "--diff"], 0, &changes);
     assert!(!history.contains("c2Vjb25k"));
 
+    encrypt(&fixture);
     run(&fixture, "delete crd widgets.example.com");
     fixture.until("its dependent is collected", LIMIT, || {
         !run(&fixture, "get configmaps -n shop").contains("part")
     });
     fixture.plugin(
-        &["undelete", "crd", "widgets.example.com", "--yes"],
+        &["undelete", "crd", "widgets.example.com", "--yes", "--identity", KEY_FILE],
         0,
         &["Brought back 3 objects"],
     );

@@ -17,6 +17,20 @@ const LIMIT: Duration = Duration::from_secs(900);
 const CRDS: usize = 1200;
 
 #[test]
+fn the_release_ignores_the_files_of_format_3() {
+    let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
+    for (fixture, backups) in [("continuous", 1), ("encrypted", 0)] {
+        let script = format!(
+            "\"$(tests/tools.sh release 4129e36)/etcd-operator\" snapshot list -o json tests/fixtures/format-3/{fixture}"
+        );
+        let mut command = std::process::Command::new("sh");
+        let output = command.args(["-c", &script]).current_dir(root).output().unwrap();
+        let listed: Vec<Value> = serde_json::from_slice(&output.stdout).unwrap();
+        assert_eq!((listed.len(), &*String::from_utf8_lossy(&output.stderr)), (backups, ""));
+    }
+}
+
+#[test]
 fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
     let fixture = Fixture::kubeadm(3);
     let manifests = fixture.manifests();

@@ -41,12 +41,20 @@ macro_rules! with_each_store {
 with_each_store!(
     backups_are_taken_listed_verified_and_pruned,
     store_failures_are_classified,
+    a_history_is_recorded_across_an_outage_of_the_store,
     a_store_crash_leaves_no_backup_and_the_next_run_succeeds,
     a_slow_link_applies_backpressure_to_the_stream,
     more_than_a_thousand_objects_are_listed,
     a_signed_url_grants_temporary_access_to_one_backup,
     a_prefix_may_have_any_printable_character,
 );
+
+async fn a_history_is_recorded_across_an_outage_of_the_store(protocol: Protocol) {
+    let (mut server, bucket) = start_store(protocol).await;
+    let outage = move |is_away| if is_away { server.stop() } else { server.start() };
+    let test = move || crate::history::faults::outlast_an_outage(bucket, outage);
+    tokio::task::spawn_blocking(test).await.unwrap();
+}
 
 async fn start_store(protocol: Protocol) -> (Server, Bucket) {
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -444,9 +452,16 @@ async fn a_signed_url_grants_temporary_access_to_one_backup(protocol: Protocol) 
     let ca = Some(server.ca.as_bytes());
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().join("plain.db");
-    write_plain(fetch(&url, ca, None).await.unwrap(), "it", Some(manifest.into()), &out, &NoLimit)
-        .await
-        .unwrap();
+    write_plain(
+        fetch(&url, ca, None).await.unwrap(),
+        "it",
+        Some(manifest.into()),
+        &Default::default(),
+        &out,
+        &NoLimit,
+    )
+    .await
+    .unwrap();
     assert!(std::fs::read(&out).unwrap()[..etcd.db.len()] == etcd.db);
 
     // Unpacking stops when the disk is full, even if the size was not known.
@@ -455,6 +470,7 @@ async fn a_signed_url_grants_temporary_access_to_one_backup(protocol: Protocol) 
         fetch(&url, ca, None).await.unwrap(),
         "it",
         None,
+        &Default::default(),
         &dir.path().join("full.db"),
         &full,
     )

@@ -178,6 +178,7 @@ pub fn request(id: &str) -> Request {
         lineage: 0,
         timeout: Duration::from_secs(600),
         operator_version: "0.1.0".into(),
+        recipients: Vec::new(),
     }
 }
 
@@ -188,7 +189,7 @@ pub fn at(second: i64) -> Timestamp {
 
 /// The name of a backup that the run `id` started at [`at`]`(second)`.
 pub fn backup_name(second: i64, id: &str) -> Name {
-    Name { taken: at(second).to_jiff().unwrap(), id: id.into() }
+    Name { taken: at(second).to_jiff().unwrap(), id: id.into(), is_encrypted: false }
 }
 
 pub fn run_ids(listing: &Listing) -> Vec<&str> {

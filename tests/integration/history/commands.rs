@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
+use etcd_operator_backup::Identities;
+
 use super::harness::{History, State, Writes, assert_serves};
 use crate::doctor::harness::Cluster;
 use crate::keeper::common::{etcd_bin, wait_for};
@@ -19,14 +21,14 @@ impl Drop for Recorder {
 }
 
 #[track_caller]
-fn snapshot(args: &[&str], code: i32, phrase: &str) {
+pub fn snapshot(args: &[&str], code: i32, phrase: &str) {
     let output =
         Command::new(OPERATOR).arg("snapshot").args(args).env("TZ", "Asia/Tokyo").output().unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.code() == Some(code) && text.contains(phrase), "{args:?}: {text}");
 }
 
-fn text(path: &Path) -> &str {
+pub fn text(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
@@ -73,24 +75,30 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
 
 /// `FIXTURE=DIR` writes the files of a new format instead.
 #[test]
-fn a_continuous_backup_of_format_3_is_restored() {
-    if let Some(dir) = std::env::var_os("FIXTURE") {
-        let (cluster, history) = (Cluster::start(1, &[]), History::new());
-        let recording = history.record(&cluster);
-        recording.says("took the snapshot");
-        for args in [&["put", "a", "1"][..], &["put", "b", "2"], &["del", "a"]] {
-            cluster.members[0].etcdctl(args);
+fn the_continuous_backups_of_format_3_are_restored() {
+    let fixtures = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3"));
+    let key = fixtures.join("test-key.txt");
+    let keys: Identities = std::fs::read_to_string(&key).unwrap().parse().unwrap();
+    for (name, recipients) in [("continuous", Vec::new()), ("encrypted", keys.recipients())] {
+        if let Some(dir) = std::env::var_os("FIXTURE") {
+            let (cluster, mut history) = (Cluster::start(1, &[]), History::new());
+            history.recipients = recipients;
+            let recording = history.record(&cluster);
+            recording.says("took the snapshot");
+            for args in [&["put", "a", "1"][..], &["put", "b", "2"], &["del", "a"]] {
+                cluster.members[0].etcdctl(args);
+            }
+            history.reaches(4, &recording);
+            let to = Path::new(&dir).join(name);
+            Command::new("cp").arg("-rT").args([history.path(), &to]).status().unwrap();
         }
-        history.reaches(4, &recording);
-        Command::new("cp").arg("-rT").arg(history.path()).arg(dir).status().unwrap();
-    }
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/continuous");
-    let (a, b) =
-        ((b"a".into(), b"1".into(), [2, 2, 1, 0]), (b"b".into(), b"2".into(), [3, 3, 1, 0]));
-    for (revision, records) in [(3, vec![a, b.clone()]), (4, vec![b])] {
-        let out = tempfile::tempdir().unwrap();
-        let file = out.path().join("past.db");
-        snapshot(&["get", fixture, text(&file), "--to", &revision.to_string()], 0, "");
-        assert_serves(&file, &State { revision, records }, &etcd_bin("etcd"));
+        let (a, b) =
+            ((b"a".into(), b"1".into(), [2, 2, 1, 0]), (b"b".into(), b"2".into(), [3, 3, 1, 0]));
+        for (revision, records) in [(3, vec![a, b.clone()]), (4, vec![b])] {
+            let (out, to) = (tempfile::tempdir().unwrap(), revision.to_string());
+            let (dir, file) = (fixtures.join(name), out.path().join("past.db"));
+            snapshot(&["get", text(&dir), text(&file), "--to", &to, "-i", text(&key)], 0, "");
+            assert_serves(&file, &State { revision, records }, &etcd_bin("etcd"));
+        }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use etcd_operator_backup::history::Moment;
-use etcd_operator_backup::{NoLimit, SpaceCheck, SpaceError};
+use etcd_operator_backup::{Bucket, NoLimit, SpaceCheck, SpaceError};
 use etcd_operator_types::Timestamp;
 
 use super::harness::{DAY, History, State, Writes, now};
@@ -21,6 +21,22 @@ fn restores(history: &History, state: &State) {
 fn refuses(history: &History, moment: Moment, phrase: &str) {
     let error = history.extract(moment).unwrap_err().to_string();
     assert!(error.contains(phrase), "{error}");
+}
+
+/// `set_away` stops and starts the bucket's server.
+pub fn outlast_an_outage(bucket: Bucket, mut set_away: impl FnMut(bool)) {
+    let (cluster, mut history, mut writes) =
+        (Cluster::start(1, &[]), History::new(), Writes::new());
+    history.bucket = Some(bucket);
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    set_away(true);
+    let during = writes.make(&cluster.members[0], 100);
+    recording.says("cannot write");
+    set_away(false);
+    let after = writes.make(&cluster.members[0], 100);
+    history.reaches(after.revision, &recording);
+    [during, after].iter().for_each(|state| restores(&history, state));
 }
 
 #[derive(Default)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_client::{DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
 use etcd_operator_backup::history::{self, Catalog, Extracted, Moment, Notice, Recorder, extract};
-use etcd_operator_backup::{DiskReserve, Error, NoLimit, SpaceCheck, Store};
+use etcd_operator_backup::{Bucket, DiskReserve, Error, Identities, NoLimit, SpaceCheck, Store};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
@@ -26,26 +26,38 @@ pub fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
 
-/// A directory with a continuous backup.
-pub struct History(tempfile::TempDir);
+/// A continuous backup, in a directory unless it has a bucket.
+pub struct History {
+    dir: tempfile::TempDir,
+    pub bucket: Option<Bucket>,
+    /// Its next recorder encrypts to these.
+    pub recipients: Vec<String>,
+    pub keys: Identities,
+}
 
 /// A running recorder. It is stopped without notice when it is dropped.
 pub struct Recording {
     log: Arc<Mutex<String>>,
+    state: Arc<history::State>,
     running: Option<(tokio::sync::oneshot::Sender<()>, std::thread::JoinHandle<()>)>,
 }
 
 impl History {
     pub fn new() -> Self {
-        Self(tempfile::tempdir_in("/dev/shm").unwrap())
+        Self { dir: tempfile::tempdir_in("/dev/shm").unwrap(), ..Self::on_disk() }
+    }
+
+    pub fn on_disk() -> Self {
+        let (bucket, recipients, keys) = Default::default();
+        Self { dir: tempfile::tempdir().unwrap(), bucket, recipients, keys }
     }
 
     pub fn path(&self) -> &Path {
-        self.0.path()
+        self.dir.path()
     }
 
     pub fn store(&self) -> Store {
-        Store::directory(self.path()).unwrap()
+        self.bucket.as_ref().map_or_else(|| Store::directory(self.path()), Bucket::store).unwrap()
     }
 
     pub fn record(&self, cluster: &Cluster) -> Recording {
@@ -62,6 +74,8 @@ impl History {
         let urls = Vec::from_iter(cluster.members.iter().map(|it| it.url.clone()));
         let (store, log) = (self.store(), Arc::new(Mutex::new(String::new())));
         let ((stop, stopped), shared) = (tokio::sync::oneshot::channel(), Arc::clone(&log));
+        let (recipients, state) = (self.recipients.clone(), Arc::new(history::State::new(clock())));
+        let own = Arc::clone(&state);
         let record = async move {
             let mut members = Vec::new();
             for url in urls {
@@ -69,11 +83,14 @@ impl History {
             }
             let say = |line: String| *shared.lock().unwrap() += &(line + "\n");
             let notify = |notice: Notice<'_>| say(notice.to_string());
-            let request =
-                &etcd_operator_backup::Request { cluster_id: None, ..request("continuous") };
+            let request = &etcd_operator_backup::Request {
+                cluster_id: None,
+                recipients,
+                ..request("continuous")
+            };
             let recorder = Recorder {
                 connect: &|| Box::pin(std::future::ready(Ok(members.clone()))),
-                state: &history::State::new(clock()),
+                state: &own,
                 store: &store,
                 space: &*space,
                 budget: &*space,
@@ -88,7 +105,11 @@ impl History {
                 _ = stopped => {}
             }
         };
-        Recording { log, running: Some((stop, std::thread::spawn(|| runtime().block_on(record)))) }
+        Recording {
+            log,
+            state,
+            running: Some((stop, std::thread::spawn(|| runtime().block_on(record)))),
+        }
     }
 
     pub fn catalog(&self) -> Catalog {
@@ -104,7 +125,8 @@ impl History {
     pub fn extract(&self, moment: Moment) -> Result<(Extracted, tempfile::TempDir), Error> {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
-        let (store, out) = (self.store(), dir.path().join("snapshot.db"));
+        let (store, out) =
+            (self.store().with_keys(self.keys.clone()), dir.path().join("snapshot.db"));
         Ok((runtime().block_on(extract(&store, moment, &TimeZone::UTC, &out, &space))?, dir))
     }
 
@@ -138,6 +160,11 @@ pub fn assert_serves(snapshot: &Path, expected: &State, program: &Path) -> Clust
 impl Recording {
     pub fn log(&self) -> String {
         self.log.lock().unwrap().clone()
+    }
+
+    /// Spares the wait for its next round.
+    pub fn start_upkeep(&self) {
+        self.state.snapshot_taken();
     }
 
     pub fn says(&self, phrase: &str) {

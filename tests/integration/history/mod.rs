@@ -1,8 +1,10 @@
 //! Continuous backup against real etcd. What etcd served at a revision is the reference for each
 //! snapshot of that revision.
 
+mod bench;
 mod commands;
-mod faults;
+mod encryption;
+pub mod faults;
 mod fold;
 mod harness;
 mod past;

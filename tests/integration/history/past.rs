@@ -24,7 +24,7 @@ fn ask(
     let (store, catalog) = (history.store(), history.catalog());
     let space = DiskReserve { dir: dir.clone(), percent: 0, bytes: 0 };
     let answer = runtime().block_on(async {
-        let chain = catalog.chains(&store, Moment::Latest, &TimeZone::UTC).await?.pop().unwrap();
+        let chain = catalog.chains(Moment::Latest, &TimeZone::UTC)?.pop().unwrap();
         let staged = chain.stage(&store, &dir.join("work"), &space).await?;
         Ok::<_, Error>(staged.write_past(question, &dir.join("db")).await?)
     })?;
@@ -91,9 +91,9 @@ fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
     let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
     let compare = |later: &PathBuf| {
         runtime().block_on(async {
-            let chain = catalog.chains(&store, Moment::Latest, &TimeZone::UTC).await?.remove(0);
+            let chain = catalog.chains(Moment::Latest, &TimeZone::UTC)?.remove(0);
             let plain = later.with_extension("db");
-            make_plain(later, &plain, &space).await.unwrap();
+            make_plain(later, &Default::default(), &plain, &space).await.unwrap();
             Ok::<_, Error>(chain.stage(&store, &plain, &space).await?.compare(&plain).await?)
         })
     };

@@ -9,6 +9,7 @@ use etcd_operator_client::clock;
 
 use super::target::ObjectNamespace;
 use super::{Interrupt, Past, Place, failed};
+use crate::identity::IdentityFlag;
 use crate::kubectl::error::KubectlError;
 use crate::kubectl::session::Session;
 use crate::output::errln;
@@ -29,6 +30,8 @@ pub(in crate::kubectl) struct At {
     command: Vec<OsString>,
     #[command(flatten)]
     namespace: ObjectNamespace,
+    #[command(flatten)]
+    identity: IdentityFlag,
 }
 
 impl At {
@@ -38,8 +41,10 @@ impl At {
         if matches!(self.moment, Moment::Time(time) if time > clock::now()) {
             return Err(failed(format!("{shown} is in the future; the last moment is now (0s)")));
         }
-        let (place, namespace) =
-            (Place::find(session, self.moment).await?, self.namespace.or_default(session));
+        let (place, namespace) = (
+            Place::find(session, self.moment, &self.identity).await?,
+            self.namespace.or_default(session),
+        );
         let shell = std::env::var_os("SHELL").unwrap_or_else(|| "sh".into());
         let (program, args) = self.command.split_first().unwrap_or((&shell, &[]));
         let run = async |past: &Past| {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::diff::{self, Field};
 use super::target::TargetArgs;
 use super::{Interrupt, Past, Place, failed};
+use crate::identity::IdentityFlag;
 use crate::kubectl::error::KubectlError;
 use crate::kubectl::format::print_json;
 use crate::kubectl::session::Session;
@@ -22,6 +23,8 @@ const SHOWN_FIELDS: usize = 3;
 pub(in crate::kubectl) struct History {
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    identity: IdentityFlag,
     /// Show the old and the new value of each field.
     #[arg(long)]
     diff: bool,
@@ -50,7 +53,7 @@ impl History {
         if target.is_release {
             return Err(failed("Helm keeps the history of a release; use `helm history`"));
         }
-        let place = Place::find(session, Moment::Latest).await?;
+        let place = Place::find(session, Moment::Latest, &self.identity).await?;
         let is_secret = target.resource.singular() == "secret" && !self.show_secrets;
         let read = async |past: &Past| {
             let (mut rows, mut old) = (Vec::new(), None);

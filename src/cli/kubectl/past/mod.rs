@@ -21,7 +21,7 @@ use etcd_operator_client::process::shutdown_signal;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kube::Api;
-use kube::api::{DeleteParams, LogParams, PostParams};
+use kube::api::{DeleteParams, LogParams, Patch, PatchParams, PostParams};
 use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
@@ -147,8 +147,10 @@ impl Temporary<'_> {
             .printing(|_, text| errln!("Still waiting: {text}"));
         let (mut prepared, mut connection) = (None, None);
         let dir = tempfile::tempdir().map_err(failed)?;
+        let mut needs_keys = self.place.has_keys();
         while follower.next_poll().await {
             if let Some(waiting_for) = self.waits_for().await? {
+                needs_keys = needs_keys && !self.pass_keys().await?;
                 follower.waiting_for = waiting_for;
                 continue;
             }
@@ -189,6 +191,15 @@ impl Temporary<'_> {
             }
         }
         Err(failed(format!("timed out: {}", follower.waiting_for)))
+    }
+
+    /// Returns `false` if the first container has not printed its public key yet.
+    async fn pass_keys(&self) -> Result<bool, KubectlError> {
+        let recipient = self.log(pod::PREPARE, 1).await.unwrap_or_default();
+        let Ok(sealed) = self.place.keys.seal(&[recipient]) else { return Ok(false) };
+        let patch = Patch::Merge(json!({"metadata": {"annotations": {pod::IDENTITY: sealed}}}));
+        let patched = self.api.patch(&self.name, &PatchParams::default(), &patch).await;
+        patched.map(|_| true).map_err(|error| self.session.explain("pods", error))
     }
 
     /// What is missing until all containers run. Fails if one cannot start, or has ended.

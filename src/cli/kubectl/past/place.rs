@@ -3,16 +3,18 @@
 use std::slice::from_ref;
 
 use etcd_operator_api::backup::Recording;
-use etcd_operator_api::cluster::MemberRole;
+use etcd_operator_api::cluster::{BackupEncryption, MemberRole};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_backup::Identities;
 use etcd_operator_backup::history::{Moment, check_reported, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_types::names::CLUSTER_LABEL;
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, Secret};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::failed;
+use crate::identity::IdentityFlag;
 use crate::kubectl::error::KubectlError;
 use crate::kubectl::session::Session;
 use crate::mode::Mode;
@@ -26,6 +28,7 @@ pub(in crate::kubectl) struct Place {
     pub(super) cluster: String,
     pub(super) node: String,
     pub(super) source: Source,
+    pub(super) keys: Identities,
     pub(super) agent: PodSpec,
     pub(super) etcd: Container,
     pub(super) api_server: PodSpec,
@@ -36,6 +39,7 @@ impl Place {
     pub(in crate::kubectl) async fn find(
         session: &Session,
         moment: Moment,
+        identity: &IdentityFlag,
     ) -> Result<Self, KubectlError> {
         let cluster = datastore(session).await?;
         let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
@@ -45,15 +49,23 @@ impl Place {
         let own = backups.into_iter().filter(|backup| backup.spec.cluster_name == name);
         let copies = own.filter_map(|backup| backup.status).flat_map(|status| status.recordings);
         let mut sources = recordings(copies.filter(|it| !it.node.is_empty()).collect(), moment)?;
+        let keys = match identity.keys() {
+            keys if keys.is_empty() && !sources.is_empty() => {
+                secret_keys(session, &cluster).await?
+            }
+            keys => keys,
+        };
+        let is_locked = keys.is_empty() && cluster.spec.backup_encryption.is_some();
         let mut members = cluster.status.unwrap_or_default().member_states;
         members.retain(|member| member.healthy && member.role == MemberRole::Voter);
         members.sort_by_key(|member| member.leader);
-        if sources.is_empty() {
-            errln!(
-                "No continuous backup is being recorded on the nodes, so only etcd's own history of \
-                 the last minutes is known."
-            );
-            sources.extend(members.iter().map(|it| (it.node.clone(), Source::Member)));
+        if sources.is_empty() || is_locked {
+            let why = match sources.is_empty() {
+                true => "No continuous backup is being recorded on the nodes",
+                false => "The backups are encrypted, and there is no --identity",
+            };
+            errln!("{why}, so only etcd's own history of the last minutes is known.");
+            sources = members.iter().map(|it| (it.node.clone(), Source::Member)).collect();
         }
         sources.retain(|(node, _)| members.iter().any(|member| member.node == *node));
         for (node, source) in sources {
@@ -85,6 +97,7 @@ impl Place {
                     cluster: name,
                     node,
                     source,
+                    keys,
                     agent,
                     etcd,
                     api_server,
@@ -94,6 +107,11 @@ impl Place {
         Err(failed(
             "no node with that history runs a healthy member, an agent and the pod of an API server; see `kubectl etcd status`",
         ))
+    }
+
+    /// Whether the pod gets keys for its history.
+    pub(super) fn has_keys(&self) -> bool {
+        !self.keys.is_empty() && matches!(self.source, Source::Recording(_))
     }
 
     /// The API server's program and its arguments.
@@ -131,6 +149,17 @@ fn only_api_server(mut pod: PodSpec) -> Option<PodSpec> {
         .retain(|it| words(it).any(|word| word.rsplit('/').next() == Some("kube-apiserver")));
     pod.containers.truncate(1);
     (!pod.containers.is_empty()).then_some(pod)
+}
+
+/// The keys in the cluster's Secret, if it names one.
+async fn secret_keys(session: &Session, cluster: &EtcdCluster) -> Result<Identities, KubectlError> {
+    let Some(name) = cluster.spec.identity_secret() else { return Ok(Identities::default()) };
+    let api = Api::<Secret>::namespaced(session.client(), &cluster.namespace().unwrap_or_default());
+    let unusable = |why: String| failed(format!("Secret {name}: {why}; or pass --identity FILE"));
+    let secret = api.get(name).await.map_err(|error| unusable(error.to_string()))?;
+    let text = secret.data.and_then(|mut it| it.remove(BackupEncryption::SECRET_KEY));
+    let keys = String::from_utf8_lossy(&text.unwrap_or_default().0).parse::<Identities>();
+    keys.map_err(|error| unusable(error.to_string()))
 }
 
 async fn datastore(session: &Session) -> Result<EtcdCluster, KubectlError> {

@@ -14,6 +14,9 @@ use crate::past::Request;
 
 pub(super) const PREPARE: &str = "prepare";
 pub(super) const PORT: u16 = 6443;
+/// The annotation with the keys of an encrypted recording, and the directory in which it appears.
+pub(super) const IDENTITY: &str = "etcd.database.coreos.com/sealed-identity";
+const IDENTITY_DIR: &str = "/identity";
 const WORK: &str = "/past";
 /// A socket in the working directory, which port forwarding does not reach. etcd 3.5 needs the port.
 const ETCD_URL: &str = "unix://localhost:2379";
@@ -41,11 +44,17 @@ pub(super) fn manifest(
         source: place.source.clone(),
         question,
         client_certificate: client_certificate.to_owned(),
+        sealed_identity: place.has_keys().then(|| format!("{IDENTITY_DIR}/sealed").into()),
         dir: WORK.into(),
     };
     let mut volumes = vec![json!({"name": "work", "emptyDir": {}})];
     let agent = place.agent.containers.first().cloned().unwrap_or_default();
-    let mounts = borrow(&place.agent, "agent", |volume| volume.host_path.is_some(), &mut volumes);
+    let mut mounts =
+        borrow(&place.agent, "agent", |volume| volume.host_path.is_some(), &mut volumes);
+    let field = json!({"fieldPath": format!("metadata.annotations['{IDENTITY}']")});
+    let items = json!([{"path": "sealed", "fieldRef": field}]);
+    volumes.push(json!({"name": "identity", "downwardAPI": {"items": items}}));
+    mounts.push(json!({"name": "identity", "mountPath": IDENTITY_DIR}));
     let mut prepare = container(PREPARE, agent.image.as_deref(), "1Gi", mounts);
     // Kubernetes would expand a `$(NAME)`.
     let question =

@@ -20,6 +20,7 @@ use super::past::target::{Target, TargetArgs};
 use super::past::{Interrupt, Past, Place};
 use super::session::Session;
 use super::verdict::Verdict;
+use crate::identity::IdentityFlag;
 use crate::output::{confirm, count, errln, print, say, table};
 use crate::snapshot::parse_moment;
 
@@ -27,6 +28,8 @@ use crate::snapshot::parse_moment;
 pub(super) struct Undelete {
     #[command(flatten)]
     target: TargetArgs,
+    #[command(flatten)]
+    identity: IdentityFlag,
     /// Take the objects from this moment, as for `at`. Default: just before the last deletion.
     #[arg(long, value_name = "MOMENT", value_parser = parse_moment)]
     to: Option<Moment>,
@@ -83,7 +86,7 @@ impl Undelete {
         let moment = match self.to {
             Some(moment) => moment,
             None => {
-                let place = Place::find(session, Moment::Latest).await?;
+                let place = Place::find(session, Moment::Latest, &self.identity).await?;
                 let question = Question::Deletion(target.keys(&place.prefix()));
                 let read = async |past: &Past| {
                     let revision = before_deletion(target, past).await?;
@@ -107,7 +110,7 @@ impl Undelete {
         let read = async |past: &Past| select::at(past, target, past.answer.last).await;
         Past::with(
             session,
-            &Place::find(session, moment).await?,
+            &Place::find(session, moment, &self.identity).await?,
             Question::At(moment),
             options,
             read,

@@ -110,8 +110,15 @@ async fn is_backing_up(
         Action::Wait => Ok(true),
         Action::Request(node) => {
             let member = view.require(&node)?;
-            let id =
-                backups::request(context, member, kind, BACKUP_TIMEOUT_SECONDS, view.now).await?;
+            let id = backups::request(
+                context,
+                &view.cluster,
+                member,
+                kind,
+                BACKUP_TIMEOUT_SECONDS,
+                view.now,
+            )
+            .await?;
             steps.backup = Some(PreChangeBackup { id, at: view.now, is_abandoned: false });
             Ok(true)
         }

@@ -72,7 +72,8 @@ pub(super) async fn seat_voter(
 
 pub(super) async fn back_up(context: &Context, view: &View, node: &NodeName) -> StepResult {
     let (member, kind) = (view.require(node)?, Request::BeforeChanges);
-    backups::request(context, member, kind, BACKUP_TIMEOUT_SECONDS, view.now).await?;
+    backups::request(context, &view.cluster, member, kind, BACKUP_TIMEOUT_SECONDS, view.now)
+        .await?;
     Ok(Applied::Done)
 }
 

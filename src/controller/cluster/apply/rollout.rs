@@ -80,15 +80,17 @@ pub(super) async fn prepare(context: &Context, view: &View, state: &Lifecycle) -
         let Some(status) = member.pod_status() else { continue };
         let is_source = preparation::snapshot_source(&sources) == Some(&member.node());
         let snapshot = is_source.then(|| Request::Snapshot.id(view.now));
-        let edit = |seat: &mut Seat| {
+        let edit = |spec: &mut EtcdMemberSpec| {
+            let Some(seat) = &mut spec.seat else { return };
             if status.pod.image != image {
                 seat.check_image = Some(image.clone());
             }
             if needs_snapshot {
                 seat.snapshot.clone_from(&snapshot);
+                spec.recipients = view.cluster.spec.recipients();
             }
         };
-        members::update_seat(context, member, edit).await?;
+        members::update(context, member, edit).await?;
     }
     Ok(Applied::Done)
 }

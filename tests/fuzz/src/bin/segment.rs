@@ -3,11 +3,16 @@
 #![no_main]
 #![allow(missing_docs, clippy::expect_used, reason = "a setup failure aborts the run")]
 
-use etcd_operator_backup::history::{Segment, verify};
+use etcd_operator_backup::history::{self, Segment};
+use etcd_operator_backup::{Error, Identities};
 use libfuzzer_sys::fuzz_target;
 use sha2::{Digest as _, Sha256};
 
 const NAME: &str = "history/ab-000000000007-000000000009-1000-2000.log.zst";
+
+fn verify(segment: &Segment, stored: &[u8]) -> Result<(), Error> {
+    history::verify(segment, stored.to_vec().into(), &Identities::default())
+}
 
 fuzz_target!(|input: &[u8]| {
     let name = String::from_utf8_lossy(input);

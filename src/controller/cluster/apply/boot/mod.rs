@@ -32,8 +32,15 @@ async fn edit_boot(context: &Context, view: &View, edit: impl Fn(&mut BootSpec))
 
 /// The request keeps its ID, so that each pivot takes one snapshot.
 pub(super) async fn snapshot(context: &Context, view: &View) -> StepResult {
-    edit_boot(context, view, |boot| _ = boot.snapshot.get_or_insert_with(|| unique_id("pre-pivot")))
-        .await
+    let edit = |spec: &mut EtcdMemberSpec| {
+        let Some(boot) = &mut spec.boot else { return };
+        boot.snapshot.get_or_insert_with(|| unique_id("pre-pivot"));
+        spec.recipients = view.cluster.spec.recipients();
+    };
+    if let Some(member) = view.boot_member() {
+        members::change(context, member, edit).await?;
+    }
+    Ok(Applied::Done)
 }
 
 /// Has the agent archive boot etcd's manifest and data.

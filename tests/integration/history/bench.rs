@@ -1,0 +1,161 @@
+//! `make bench-history`: what a recording costs, and how long the restore of a moment takes.
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use etcd_client::{Txn, TxnOp};
+
+use super::harness::{History, Writes};
+use crate::doctor::harness::{Cluster, Member};
+use crate::keeper::common::{etcd_bin, wait_for};
+
+const ROUND: Duration = Duration::from_secs(12);
+const WRITERS: u32 = 32;
+
+fn operator() -> String {
+    std::env::var("OPERATOR").unwrap_or(env!("CARGO_BIN_EXE_etcd-operator").into())
+}
+
+struct Recorder(Child);
+
+impl Recorder {
+    fn start(member: &Member, history: &History) -> Self {
+        let mut command = Command::new(operator());
+        command.args(["snapshot", "save", "--continuous", "--endpoint", &member.url]);
+        let recorder = Self(command.arg(history.path()).stderr(Stdio::null()).spawn().unwrap());
+        while history.catalog().backups.is_empty() {
+            std::thread::sleep(Duration::from_millis(200));
+        }
+        recorder
+    }
+
+    fn peak_mib(&self) -> u64 {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", self.0.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
+    }
+}
+
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        self.0.kill().unwrap();
+        self.0.wait().unwrap();
+    }
+}
+
+/// A quarter of it cannot be compressed.
+fn value(random: &mut Writes, bytes: usize) -> Vec<u8> {
+    (0..bytes).map(|at| if at < bytes / 4 { random.below(256) as u8 } else { b'x' }).collect()
+}
+
+/// Returns the writes per second and their p99 in milliseconds. Each writer starts one per `period`.
+fn load(member: &Member, period: Duration) -> (f64, f64) {
+    let mut random = Writes::new();
+    let values = &Vec::from_iter((0..5000).map(|_| value(&mut random, 2000)));
+    let mut all = member.call(async |etcd| {
+        let start = Instant::now();
+        let writers = (0..WRITERS).map(|writer| {
+            let mut kv = etcd.kv_client();
+            async move {
+                let mut times = Vec::new();
+                for number in
+                    (0..).map(|it| it * WRITERS + writer).take_while(|_| start.elapsed() < ROUND)
+                {
+                    tokio::time::sleep_until((start + period * number / WRITERS).into()).await;
+                    let (sent, key) = (Instant::now(), number as usize % values.len());
+                    kv.put(format!("key/{key}"), values[key].clone(), None).await.unwrap();
+                    times.push(sent.elapsed());
+                }
+                times
+            }
+        });
+        futures::future::join_all(writers).await.concat()
+    });
+    all.sort();
+    (all.len() as f64 / ROUND.as_secs_f64(), all[all.len() * 99 / 100].as_secs_f64() * 1000.0)
+}
+
+fn median(mut all: Vec<f64>) -> f64 {
+    all.sort_by(f64::total_cmp);
+    all[all.len() / 2]
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn the_cost_of_recording() {
+    let (mut p99, mut rate, mut peak) = ([vec![], vec![]], [vec![], vec![]], 0);
+    for round in 0..6 {
+        let (cluster, history) = (Cluster::start(3, &[]), History::on_disk());
+        let leader = cluster.leader();
+        let follower = cluster.members.iter().find(|it| it.name != leader.name).unwrap();
+        let recorder = (round % 2 == 1).then(|| Recorder::start(follower, &history));
+        p99[round % 2].push(load(leader, Duration::from_millis(WRITERS.into())).1);
+        peak = recorder.iter().map(Recorder::peak_mib).fold(peak, u64::max);
+        rate[round % 2].push(load(leader, Duration::ZERO).0);
+    }
+    println!("== p99 at 1,000 writes/s, in ms, without and with: {p99:.1?}");
+    println!("== most writes/s, without and with: {rate:.0?}");
+    let [p99, rate] = [p99, rate].map(|[without, with]| median(with) / median(without));
+    println!("== ratios: p99 {p99:.2}, throughput {rate:.2}; the recorder's peak is {peak} MiB");
+}
+
+/// Returns the seconds, and prints the peak of the process without etcdutl's.
+fn restore(what: &str, source: &Path) -> f64 {
+    let dir = tempfile::tempdir().unwrap();
+    let wrapper = dir.path().join("etcdutl");
+    let (etcdutl, peak) = (etcd_bin("etcdutl"), dir.path().join("peak"));
+    let script =
+        format!("#!/bin/sh\ngrep VmHWM /proc/$PPID/status > {peak:?}\nexec {etcdutl:?} \"$@\"\n");
+    std::fs::write(&wrapper, script).unwrap();
+    std::fs::set_permissions(&wrapper, std::os::unix::fs::PermissionsExt::from_mode(0o755))
+        .unwrap();
+    Command::new("sync").status().unwrap();
+    let (mut command, started) = (Command::new(operator()), Instant::now());
+    command.args(["snapshot", "restore"]).args([source, &dir.path().join("data")]);
+    let output = command.arg("--etcdutl").arg(wrapper).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let seconds = started.elapsed().as_secs_f64();
+    println!("== {what}: {seconds:.1} s, {}", std::fs::read_to_string(peak).unwrap().trim());
+    seconds
+}
+
+#[test]
+#[ignore = "a benchmark"]
+fn a_restore_with_a_million_changes() {
+    let megabytes = 1000 * std::env::var("GB").map_or(4, |it| it.parse::<usize>().unwrap());
+    let cluster = Cluster::start(1, &["--quota-backend-bytes=8589934592", "--snapshot-count=1000"]);
+    let (member, history, mut random) = (&cluster.members[0], History::on_disk(), Writes::new());
+    member.call(async |etcd| {
+        for number in 0..megabytes {
+            etcd.put(format!("ballast/{number}"), value(&mut random, 1_000_000), None)
+                .await
+                .unwrap();
+        }
+    });
+    let recorder = Recorder::start(member, &history);
+    // One transaction after the other is also how a replay through etcd would work.
+    let started = Instant::now();
+    member.call(async |etcd| {
+        for _ in 0..50_000 {
+            let first = random.below(50_000);
+            let puts = (first..first + 20)
+                .map(|key| TxnOp::put(format!("key/{key}"), value(&mut random, 400), None));
+            etcd.txn(Txn::new().and_then(Vec::from_iter(puts))).await.unwrap();
+        }
+    });
+    let replay = started.elapsed().as_secs_f64();
+    let last = member.call(async |etcd| etcd.status().await.unwrap().header().unwrap().revision());
+    let has_it = || history.catalog().windows().iter().any(|it| it.last >= last);
+    wait_for("the recorder", String::new, || has_it().then_some(()));
+    println!("== the recorder's peak, with its snapshot: {} MiB", recorder.peak_mib());
+    drop((recorder, cluster));
+    let [base] = &history.catalog().backups[..] else { panic!("a second snapshot was taken") };
+    let without = restore("without changes", &history.path().join(base.name.data()));
+    let with = restore("with a million", history.path());
+    println!(
+        "== ratio {:.2}; a replay takes {replay:.0} s more, ratio {:.2}",
+        with / without,
+        1.0 + replay / without
+    );
+}

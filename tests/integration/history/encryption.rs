@@ -1,0 +1,134 @@
+//! Encrypted backups, with the keys of `age-keygen`, and compared with the `age` command.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use etcd_operator_backup::NoLimit;
+use etcd_operator_backup::history::Moment;
+use etcd_operator_types::Timestamp;
+
+use super::commands::{snapshot, text};
+use super::harness::{DAY, History, Writes, assert_serves, now};
+use crate::doctor::harness::Cluster;
+use crate::keeper::common::{etcd_bin, other_etcd, wait_for};
+
+fn tool(package: &str, program: &str) -> Command {
+    Command::new(other_etcd(package).with_file_name(program))
+}
+
+#[track_caller]
+fn output(command: &mut Command) -> Vec<u8> {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    output.stdout
+}
+
+/// Returns the file of the private key, and the public key.
+fn keygen(dir: &Path, name: &str, flags: &[&str]) -> (PathBuf, String) {
+    let file = dir.join(name);
+    output(tool("age", "age-keygen").args(flags).arg("-o").arg(&file));
+    let public = output(tool("age", "age-keygen").arg("-y").arg(&file));
+    (file, String::from_utf8(public).unwrap().trim().to_owned())
+}
+
+#[test]
+fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
+    let (cluster, keys) = (Cluster::start(1, &[]), tempfile::tempdir().unwrap());
+    let (url, state) = (&cluster.members[0].url, Writes::new().make(&cluster.members[0], 100));
+    let (wrong, classic) = keygen(keys.path(), "wrong", &[]);
+    for flags in [&[][..], &["-pq"]] {
+        let (history, out) = (History::new(), tempfile::tempdir().unwrap());
+        let [(first, one), (second, other)] = ["a", "b"].map(|it| keygen(out.path(), it, flags));
+        let (dir, plain) = (text(history.path()), out.path().join("plain.db"));
+        let save = ["save", dir, "--endpoint", url, "-r", &one, "-r"];
+        snapshot(&[&save[..], &[&other[..50]]].concat(), 1, "recipient 2 is no public key");
+        if !flags.is_empty() {
+            snapshot(&[&save[..], &[&classic]].concat(), 1, "all or none");
+        }
+        assert_eq!(std::fs::read_dir(dir).unwrap().count(), 0);
+        snapshot(&[&save[..], &[&other]].concat(), 0, ".db.zst.age");
+        let file = history.path().join(history.catalog().backups[0].name.data());
+
+        let get = ["get", text(&file), text(&plain), "--identity"];
+        snapshot(&get[..3], 1, "pass the private key with --identity");
+        snapshot(&[&get[..], &[text(&wrong)]].concat(), 1, &one[..40]);
+        snapshot(&[&get[..], &[text(&file)]].concat(), 2, "decrypt it first");
+        snapshot(&[&get[..], &[text(&first)]].concat(), 0, "");
+        assert_serves(&plain, &state, &etcd_bin("etcd"));
+        let by_age = output(tool("age", "age").args(["-d", "-i"]).args([&second, &file]));
+        std::fs::write(out.path().join("age.zst"), by_age).unwrap();
+        let by_hand = output(Command::new("zstd").arg("-dc").arg(out.path().join("age.zst")));
+        assert!(by_hand == std::fs::read(&plain).unwrap());
+        snapshot(&["usage", text(&file), "-i", text(&first)], 0, "");
+
+        snapshot(&["verify", dir], 0, "matches its manifest");
+        let mut bytes = std::fs::read(&file).unwrap();
+        *bytes.last_mut().unwrap() ^= 1;
+        std::fs::write(&file, bytes).unwrap();
+        snapshot(&["verify", dir], 1, "manifest");
+        snapshot(&["verify", dir, "-i", text(&first)], 1, "cannot be read completely");
+    }
+}
+
+#[test]
+fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
+    static MINUTES: AtomicU64 = AtomicU64::new(0);
+    fn clock() -> Timestamp {
+        now() + Duration::from_secs(60 * MINUTES.load(Relaxed))
+    }
+    let (cluster, keys) = (Cluster::start(1, &[]), tempfile::tempdir().unwrap());
+    let (mut history, mut writes, member) = (History::new(), Writes::new(), &cluster.members[0]);
+    let [(old_file, old), (new_file, new)] = ["old", "new"].map(|it| keygen(keys.path(), it, &[]));
+    let read = |file| std::fs::read_to_string(file).unwrap().parse().unwrap();
+    let record = |history: &History| history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+
+    history.recipients = vec![old.clone()];
+    let recording = record(&history);
+    recording.says("took the snapshot");
+    let (early, time) = (writes.make(member, 50), {
+        std::thread::sleep(Duration::from_secs(1));
+        clock()
+    });
+    for _ in 0..2 {
+        history.reaches(writes.make(member, 50).revision, &recording);
+    }
+    let recorded = Vec::from_iter(history.catalog().segments.into_keys());
+    MINUTES.store(2, Relaxed);
+    recording.start_upkeep();
+    let left = || recorded.iter().filter(|it| history.path().join(it.name()).exists()).count();
+    wait_for("the merge", || recording.log(), || (left() <= 1).then_some(()));
+    drop(recording);
+
+    let missed = writes.make(member, 50);
+    let recording = record(&history);
+    history.reaches(missed.revision, &recording);
+    assert_eq!(history.catalog().backups.len(), 1, "{}", recording.log());
+    drop(recording);
+
+    history.recipients = vec![new];
+    let recording = record(&history);
+    recording.says("took the snapshot");
+    let last = writes.make(member, 50);
+    history.reaches(last.revision, &recording);
+    drop(recording);
+
+    let files = output(Command::new("find").arg(history.path()).args(["-type", "f"]));
+    for file in String::from_utf8(files).unwrap().lines().filter(|it| !it.contains('#')) {
+        let is_encrypted = std::fs::read(file).unwrap().starts_with(b"age-encryption.org/v1");
+        assert!(is_encrypted || file.ends_with(".age.json"), "{file}");
+    }
+    history.keys = read(&new_file);
+    history.restore(Moment::Latest, &last, &etcd_bin("etcd"));
+    let error = history.extract(Moment::Time(time)).unwrap_err().to_string();
+    assert!(error.contains(&format!("encrypted with age to {old}")), "{error}");
+    history.keys = read(&old_file);
+    history.restore(Moment::Time(time), &early, &etcd_bin("etcd"));
+    history.restore(
+        Moment::Revision(missed.revision - 1),
+        &super::harness::State::of(member, missed.revision - 1),
+        &etcd_bin("etcd"),
+    );
+}
