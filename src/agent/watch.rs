@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +24,7 @@ use crate::status;
 /// The backoff after a failed list or watch.
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
+const FILE_POLL: Duration = Duration::from_millis(100);
 
 /// Runs until a worker reports a fatal error.
 pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) -> AgentError {
@@ -162,8 +165,27 @@ impl Drop for Worker {
     }
 }
 
-/// Reconciles one EtcdMember when it changes, when one of its tasks makes progress, and
-/// periodically.
+/// One version of a file that is replaced as a whole.
+struct FileVersion(PathBuf, Option<(u64, i64)>);
+
+impl FileVersion {
+    fn of(path: PathBuf) -> Self {
+        let version = std::fs::metadata(&path).ok().map(|it| (it.ino(), it.ctime_nsec()));
+        Self(path, version)
+    }
+
+    async fn changed(&self) {
+        loop {
+            clock::sleep(FILE_POLL).await;
+            if Self::of(self.0.clone()).1 != self.1 {
+                return;
+            }
+        }
+    }
+}
+
+/// Reconciles one EtcdMember when it or its keeper's state changes, when one of its tasks makes
+/// progress, and periodically.
 async fn reconcile_loop(
     agent: Arc<Agent>,
     mut members: watch::Receiver<Arc<EtcdMember>>,
@@ -176,6 +198,7 @@ async fn reconcile_loop(
     loop {
         let member = Arc::clone(&members.borrow_and_update());
         let is_connected = *connection.borrow_and_update() == Connection::Established;
+        let keeper_state = FileVersion::of(agent.args.paths(&member.spec.cluster_name).state());
         if is_connected {
             if let Err(error) = check_mounts(&agent.args) {
                 // The receiver is gone only if the agent is stopping anyway.
@@ -193,6 +216,7 @@ async fn reconcile_loop(
             outcome = members.changed() => if outcome.is_err() { return },
             outcome = connection.changed() => if outcome.is_err() { return },
             () = changed.notified() => {}
+            () = keeper_state.changed(), if is_connected => {}
             () = clock::sleep(reconciler.requeue_after(&member)), if is_connected => {}
         }
     }

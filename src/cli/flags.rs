@@ -102,7 +102,7 @@ pub struct ControllerFlags {
         value_name = "SECONDS"
     )]
     replace_after: u64,
-    /// How long a member must stay healthy with a new pod, or after its adoption or release, before
+    /// How long a member must stay healthy with a new pod, or with a changed manifest of kubeadm's, before
     /// the next member follows. From 5 to 120.
     #[arg(
         long,

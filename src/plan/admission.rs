@@ -16,8 +16,9 @@ const LATEST_EXPIRY: Duration = Duration::from_secs(600);
 /// etcd rejects a membership change until every voter has been connected for this long
 /// (`--strict-reconfig-check`, `HealthInterval`).
 const STRICT_CHECK: Duration = Duration::from_secs(5);
-/// The same with a margin, for a removal: one that is rejected after a drain costs a restart.
-pub(crate) const CONNECTED: Duration = Duration::from_secs(6);
+/// The same for a drain, which costs a restart if the removal is rejected throughout. The margin is
+/// that the removal is first tried 1 s later, and then for 4 s.
+pub(crate) const CONNECTED: Duration = STRICT_CHECK;
 /// The delay before a postponed or rejected step is planned again.
 pub const RETRY: Duration = Duration::from_millis(300);
 /// A step that was rejected this often is retried slowly, because each attempt costs two writes.

@@ -21,11 +21,15 @@ const rounds = 5
 
 var object = strings.Repeat("x", 2000)
 
-// updates rewrites a new key until the time is over, and returns how long each write took.
-func updates(b *testing.B, client *clientv3.Client, until time.Time) (waits []time.Duration) {
+func updates(b *testing.B, client *clientv3.Client, until time.Time) []time.Duration {
+	return updatesOf(b, client, object, until)
+}
+
+// updatesOf rewrites a new key until the time is over, and returns how long each write took.
+func updatesOf(b *testing.B, client *clientv3.Client, value string, until time.Time) (waits []time.Duration) {
 	key, revision := fmt.Sprintf("/registry/%d", keys.Add(1)), int64(0)
 	for started := time.Now(); started.Before(until); started = time.Now() {
-		response, err := ifUnchanged(client, key, revision, clientv3.OpPut(key, object))
+		response, err := ifUnchanged(client, key, revision, clientv3.OpPut(key, value))
 		if err != nil || !response.Succeeded {
 			b.Error(response, err)
 			break
@@ -42,16 +46,20 @@ func median[T time.Duration | float64](values []T) T {
 	return values[len(values)/2]
 }
 
+// startProxy starts etcd's own gRPC proxy, and returns its URL.
+func startProxy(b *testing.B, endpoint string) string {
+	proxy, file := fmt.Sprintf("127.0.0.1:%d", relaytest.FreePort(b)), relaytest.File
+	relaytest.Run(b, etcd, "grpc-proxy", "start", "--endpoints", endpoint, "--listen-addr", proxy, "--advertise-client-url", proxy, "--data-dir", b.TempDir(),
+		"--cacert", file("ca.crt"), "--cert", file("client.crt"), "--key", file("client.key"),
+		"--trusted-ca-file", file("ca.crt"), "--cert-file", file("server.crt"), "--key-file", file("server.key"))
+	return "https://" + proxy
+}
+
 // BenchmarkWrites alternates between the three ways to the first of three members.
 func BenchmarkWrites(b *testing.B) {
 	_, urls := startCluster(b, 3)
-	proxy := fmt.Sprintf("127.0.0.1:%d", relaytest.FreePort(b))
 	relay := relaytest.Start(b, "n0", urls[:1])
-	file := relaytest.File
-	relaytest.Run(b, etcd, "grpc-proxy", "start", "--endpoints", urls[0], "--listen-addr", proxy, "--advertise-client-url", proxy, "--data-dir", b.TempDir(),
-		"--cacert", file("ca.crt"), "--cert", file("client.crt"), "--key", file("client.key"),
-		"--trusted-ca-file", file("ca.crt"), "--cert-file", file("server.crt"), "--key-file", file("server.key"))
-	ways := [][2]string{{"direct", urls[0]}, {"relay", relay.URL}, {"grpc-proxy", "https://" + proxy}}
+	ways := [][2]string{{"direct", urls[0]}, {"relay", relay.URL}, {"grpc-proxy", startProxy(b, urls[0])}}
 	latencies, rates := map[string][]time.Duration{}, map[string][]float64{}
 	for range rounds {
 		for _, way := range ways {

@@ -54,7 +54,7 @@ for part in "$@"; do
     case $part in
         linearizable) go test -trimpath -gcflags=all=-dwarf=false -count=1 -v . ;;
         storage) storage ;;
-        cost) go test -trimpath -gcflags=all=-dwarf=false -run '^$' -bench "${BENCH:-.}" -benchtime 1x . ;;
+        cost) go test -trimpath -gcflags=all=-dwarf=false -run '^$' -bench "${BENCH:-.}" -benchtime 1x -timeout 30m . ;;
         *) echo "unknown part $part: use linearizable, storage or cost" >&2; exit 2 ;;
     esac
 done

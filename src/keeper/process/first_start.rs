@@ -66,6 +66,14 @@ impl FirstStart {
         self.member.join("wal").exists()
     }
 
+    /// Whether etcd has received a snapshot, and has made it its database.
+    pub fn has_snapshot(&self) -> bool {
+        let entries = fs::read_dir(self.member.join("snap")).into_iter().flatten().flatten();
+        let names = Vec::from_iter(entries.map(|it| it.file_name().to_string_lossy().into_owned()));
+        let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
+        has(".snap") && !has(".snap.db")
+    }
+
     /// Whether it is certain that no log ever appeared. Call this after etcd has exited.
     pub fn never_had_log(&self) -> bool {
         let same = fs::metadata(&self.member).is_ok_and(|m| (m.dev(), m.ino()) == self.inode);

@@ -42,7 +42,7 @@ impl Target {
                 // Like `/readyz`, this is a linearizable read.
                 client.member_list(TIMEOUT).await.is_ok()
             }
-            (response, _) => response.is_ok_and(|it| it.starts_with(b"HTTP/1.1 200")),
+            (response, _) => response.is_ok_and(|it| it.starts_with(b"HTTP/1.0 200")),
         }
     }
 }
@@ -101,11 +101,18 @@ pub async fn is_ready(target: impl Into<Target>, check: Check) -> bool {
     tokio::time::timeout(TIMEOUT, target.into().query(path)).await.unwrap_or(false)
 }
 
+/// etcd's metrics, unless they take longer than `timeout`.
+pub async fn metrics(port: u16, timeout: Duration) -> Option<String> {
+    let response = tokio::time::timeout(timeout, get(port, "/metrics")).await.ok()?.ok()?;
+    Some(String::from_utf8_lossy(&response).into_owned())
+}
+
+/// With HTTP/1.0, the body is not split into chunks.
 async fn get(port: u16, path: &str) -> std::io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
+    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
     let mut response = Vec::new();
-    stream.take(4096).read_to_end(&mut response).await?;
+    stream.take(1 << 20).read_to_end(&mut response).await?;
     Ok(response)
 }

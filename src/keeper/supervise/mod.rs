@@ -4,6 +4,7 @@ mod cluster_checks;
 mod decide;
 mod drain;
 mod exit;
+mod first_proposal;
 mod monitor;
 mod order_checks;
 

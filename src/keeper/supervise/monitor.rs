@@ -7,6 +7,7 @@ use std::sync::Arc;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use super::cluster_checks::ClusterChecks;
+use super::first_proposal::FirstProposal;
 use super::order_checks::OrderChecks;
 use super::{Supervisor, drain, exit};
 use crate::clock::instant;
@@ -55,7 +56,7 @@ impl Supervisor {
         let Self { keeper, mode, upgrader, .. } = self;
         // An inherited etcd may have exited before this keeper listened for SIGCHLD.
         check_exit(running)?;
-        let mut is_order_new = true;
+        let (mut is_order_new, mut first_proposal) = (true, FirstProposal::default());
         loop {
             if is_order_new {
                 order.apply(keeper, running)?;
@@ -66,6 +67,7 @@ impl Supervisor {
             if let Some(output) = &mut running.output {
                 output.forward();
             }
+            first_proposal.check(keeper, running).await?;
             cluster.check_recovery_request(keeper, running).await?;
             cluster.write_lineage_record(keeper, running).await;
             is_order_new = reload_order(keeper);

@@ -20,7 +20,7 @@ fn a_change_of_members_waits_for_the_strict_check_of_etcd() {
     for (step, time, verdict) in [
         (add.clone(), 4_999, Verdict::Postpone),
         (add.clone(), 5_000, Verdict::Take),
-        (remove(1), 5_999, Verdict::Postpone),
+        (remove(1), 4_999, Verdict::Postpone),
         (remove(1), 6_000, Verdict::Take),
         // A member that does not respond is not drained.
         (remove(3), 0, Verdict::Take),

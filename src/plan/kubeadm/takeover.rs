@@ -15,7 +15,7 @@ use crate::{
     Observed, Plan, Restart, SLOW_REQUEUE, Seat, Step, Stores, WaitFor,
 };
 
-/// How long a takeover or a release takes, after which the member's time to settle begins.
+/// The least time from one takeover or release to the next.
 const TAKEOVER_TIME: Duration = Duration::from_secs(10);
 /// kubeadm counts as finished once nothing has changed for this many settling times.
 const SETTLE_PERIODS: u32 = 5;
@@ -194,7 +194,12 @@ fn obstacle(
     members: &[ListedMember],
     target: Target<'_>,
 ) -> Option<Plan> {
-    if kubeadm.requested_at.is_some_and(|at| o.now.since(at) < TAKEOVER_TIME + kubeadm.settle) {
+    // The first adoption and a release run the same etcd with the same flags, and are verified. A
+    // changed manifest may have a version that fails only later.
+    let is_unchanged = target.node.state != AdoptionState::Outdated
+        && (!kubeadm.was_adopted || kubeadm.goal == Goal::Release);
+    let settle = if is_unchanged { Duration::ZERO } else { kubeadm.settle };
+    if kubeadm.requested_at.is_some_and(|at| o.now.since(at) < TAKEOVER_TIME + settle) {
         return Some(Plan::Wait { what: WaitFor::MembersSettle, requeue_after: SLOW_REQUEUE / 5 });
     }
     if !is_agent_available(o, target.seat) {

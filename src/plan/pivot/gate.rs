@@ -29,7 +29,7 @@ pub struct NewMember {
 #[must_use]
 pub fn too_early(members: &[NewMember]) -> Option<String> {
     let recent = members.iter().find(|member| member.connected_for < CONNECTED)?;
-    Some(format!("{} has been connected for less than 6 s", recent.name))
+    Some(format!("{} has been connected for less than 5 s", recent.name))
 }
 
 /// The gate's result, from all members' hashes at one revision.

@@ -71,6 +71,7 @@ impl Handler {
             || frame::decode::<LeaseGrant>(request).is_some_and(|grant| grant.id == 0);
         Some(match path.strip_prefix("/etcdserverpb.")? {
             "KV/Range" => Self::Read(if is_list() { Lane::Lists } else { Lane::Calls }),
+            "KV/RangeStream" => Self::Read(Lane::Lists),
             "KV/Txn" => Guardable::parse(request).map_or(Self::Bare, Self::Guarded),
             "KV/Compact" => Self::Idempotent,
             // A lease that nobody learns of expires.
@@ -168,7 +169,7 @@ impl Server {
         self.upstream.mode.local_member().filter(|member| match path {
             // Cluster API expects the local member's status. An API server is content with any.
             method::STATUS => self.upstream.is_fit_at(member),
-            method::WATCH | "/etcdserverpb.KV/RangeStream" => false,
+            method::WATCH => false,
             _ => Handler::of(path, &Bytes::new()).is_none(),
         })
     }
@@ -281,7 +282,6 @@ impl Server {
             }
             None => {
                 requests.inc("unsupported");
-                // For RangeStream, this makes the API server fall back to Range.
                 Err(Status::unimplemented(format!(
                     "relay: {} is not relayed; connect to a member",
                     head.method

@@ -5,5 +5,6 @@ mod cold_start;
 mod fifty_clusters;
 mod manual_baseline;
 mod many_nodes;
+mod recovery;
 mod relay;
 mod slow_disk;

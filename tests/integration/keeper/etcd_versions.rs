@@ -230,3 +230,23 @@ fn three_members_upgrade_from_3_5_to_3_7_and_roll_back_before_the_cluster_versio
     nodes[1].start_keeper();
     nodes[1].wait_phase(KeeperPhase::Waiting, "EtcdExited");
 }
+
+#[test]
+fn a_learner_whose_first_proposal_is_inside_its_snapshot_is_restarted_once() {
+    let bed = Bed::with_boot();
+    let (boot, first) = (bed.boot().client.clone(), bed.learner("cp1"));
+    bed.promote(&boot, &first.member_id());
+    first.wait_ready();
+    // etcd keeps 5,000 entries for a member that is behind.
+    put_many(&first, 10_100);
+    // Whether the proposal reaches the leader before it takes the snapshot is a race.
+    let was_restarted = (2..10).any(|number| {
+        let node = bed.learner(&format!("cp{number}"));
+        let keys = bed.etcdctl(&node.client(), &["get", "many-10099", "--consistency=s"]);
+        let restarts = node.log().matches("restarting the learner").count();
+        assert!(keys["count"] == 1 && restarts <= 1, "{}", node.log());
+        bed.remove(&boot, &node.member_id());
+        restarts == 1
+    });
+    assert!(was_restarted && !first.log().contains("restarting the learner"));
+}

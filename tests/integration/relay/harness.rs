@@ -4,7 +4,7 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -58,6 +58,10 @@ impl Drop for Member {
 
 /// Starts a cluster whose members are named as on the nodes `n0`, `n1` and so on.
 pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
+    cluster_of(&etcd_bin("etcd"), bed, size, flags)
+}
+
+pub fn cluster_of(etcd: &Path, bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let url = |port: u16| format!("https://127.0.0.1:{port}");
     let peers: Vec<String> = (0..size).map(|_| url(port())).collect();
@@ -68,7 +72,7 @@ pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
         let dir = bed.tmp.path().join(format!("etcd-{listens}"));
         bed.ca.write(&dir, &["127.0.0.1".parse().unwrap()]);
         proxy(advertised, listens, Arc::clone(&loses_answers));
-        let mut command = Command::new(etcd_bin("etcd"));
+        let mut command = Command::new(etcd);
         command.args(plain_flags(
             &format!("n{node}-1"),
             &dir.join("data"),

@@ -6,8 +6,8 @@ use etcd_client::{GetOptions, WatchOptions};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
-use super::harness::{Etcdctl, Relay, client, cluster, create, move_leader};
-use crate::keeper::common::{Bed, PATIENCE, kill, wait_for};
+use super::harness::{Etcdctl, Relay, client, cluster, cluster_of, create, move_leader};
+use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, other_etcd, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_member_loss() {
@@ -144,4 +144,32 @@ async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
     assert_eq!(lists.join_all().await, [MIB; 5]);
     let grown = (peak_kib() - before) >> 10;
     assert!(grown < MIB / 2, "six lists of {MIB} MiB took {grown} MiB");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_streamed_list_is_relayed_and_an_older_etcd_makes_its_client_fall_back() {
+    for (program, can_stream) in [(other_etcd("etcd-3.7"), true), (etcd_bin("etcd"), false)] {
+        let bed = Bed::new();
+        let members = cluster_of(&program, &bed, 1, &[]);
+        let relay = Relay::started(&bed, "n0", &members[0].url);
+        let mut etcd = client(&bed, &relay.url()).await;
+        let written = Vec::from_iter((100..300).map(|number| format!("/s/{number}")));
+        for key in &written {
+            etcd.txn(create(key, vec![b'x'; 50_000])).await.unwrap();
+        }
+        let mut kv = etcd.kv_client().max_decoding_message_size(1 << 30);
+        let (mut keys, mut chunks) = (Vec::new(), 0);
+        match kv.get_stream("/s/", Some(GetOptions::new().with_prefix())).await {
+            Ok(mut stream) => {
+                while let Some(chunk) = stream.message().await.unwrap() {
+                    keys.extend(chunk.kvs().iter().map(|it| it.key_str().unwrap().to_owned()));
+                    chunks += 1;
+                }
+                assert!(can_stream && chunks > 1 && keys == written, "{chunks} chunks");
+            }
+            Err(error) => {
+                assert!(!can_stream && format!("{error:?}").contains("Unimplemented"), "{error}")
+            }
+        }
+    }
 }

@@ -10,8 +10,8 @@ fn every_new_member_must_have_been_connected_for_six_seconds() {
     let member = |time| NewMember { name: format!("m{time}"), connected_for: ms(time) };
     assert_eq!(too_early(&[member(6_000)]), None);
     assert_contains(
-        too_early(&[member(6_000), member(5_999)]),
-        "m5999 has been connected for less",
+        too_early(&[member(5_000), member(4_999)]),
+        "m4999 has been connected for less",
     );
 }
 

@@ -34,7 +34,7 @@ fn members_are_adopted_one_at_a_time_and_the_leader_last() {
     waits(&cluster(&[PREPARED, AdoptionState::Adopting, PREPARED]), WaitFor::MemberHandOver);
     let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
     does(&o, adopt(3));
-    kubeadm(&mut o).requested_at = Some(NOW - secs(30));
+    kubeadm(&mut o).requested_at = Some(NOW - secs(9));
     waits(&o, WaitFor::MembersSettle);
     does(&cluster(&[PREPARED, AdoptionState::Adopted, AdoptionState::Adopted]), adopt(1));
 }
@@ -144,8 +144,11 @@ fn a_member_is_restarted_only_if_its_agent_reports_and_the_others_form_a_quorum(
 }
 
 #[test]
-fn the_next_member_waits_for_the_handover_and_the_time_to_settle() {
+fn the_next_member_waits_for_the_time_to_settle_only_after_kubeadm_has_changed_something() {
     let mut o = cluster(&[PREPARED, AdoptionState::Adopted, PREPARED]);
+    kubeadm(&mut o).requested_at = Some(NOW - secs(10));
+    does(&o, adopt(3));
+    (kubeadm(&mut o).was_adopted, kubeadm(&mut o).changed_at) = (true, EPOCH);
     kubeadm(&mut o).requested_at = Some(NOW - ms(69_999));
     waits(&o, WaitFor::MembersSettle);
     assert!(matches!(plan(&o), Plan::Wait { requeue_after, .. }

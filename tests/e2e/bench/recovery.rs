@@ -1,0 +1,123 @@
+//! A restore and a recovery of three kubeadm nodes, each beside the manual procedure.
+
+use std::time::Instant;
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::node;
+
+use crate::support::Fixture;
+use crate::support::kubeadm::LIMIT;
+use crate::support::objects::status;
+use crate::support::on_node::recover;
+
+const MANIFESTS: &str = "/etc/kubernetes/manifests";
+
+fn shell(node: &Node, script: &str) {
+    node::exec(node, &["sh", "-ec", script]).unwrap();
+}
+
+fn seconds(what: &str, work: impl FnOnce()) -> f32 {
+    let started = Instant::now();
+    work();
+    println!("== {what}: {:.1} s", started.elapsed().as_secs_f32());
+    started.elapsed().as_secs_f32()
+}
+
+fn until_three_serve(fixture: &Fixture) {
+    let all = fixture.endpoints().join(",");
+    fixture.until("three members serve", LIMIT, || {
+        fixture.bed.etcdctl(&all, &["endpoint", "health", "--command-timeout=1s"]).is_ok()
+    });
+    fixture.bed.wait_api().unwrap();
+}
+
+/// As the Kubernetes documentation says: stop all API servers, restore all members, start again.
+fn restore_by_hand(fixture: &Fixture) -> f32 {
+    let all = fixture.bed.options().all();
+    let saved = fixture.bed.layout.path("by-hand.db");
+    let save = ["snapshot", "save", saved.to_str().unwrap()];
+    fixture.bed.etcdctl(&fixture.endpoints()[0], &save).unwrap();
+    let peer = |node: &Node| format!("https://{}:2380", node.ip());
+    let peers = Vec::from_iter(all.iter().map(|it| format!("{}={}", it.name, peer(it)))).join(",");
+    seconds("restore by hand", || {
+        for (manifest, process) in
+            [("kube-apiserver", Process::KubeApiserver), ("etcd", Process::Etcd)]
+        {
+            all.iter().for_each(|it| shell(it, &format!("mv {MANIFESTS}/{manifest}.yaml /run/")));
+            fixture.until(&format!("{manifest} stops"), LIMIT, || {
+                all.iter().all(|node| faults::find(node, process).unwrap().is_empty())
+            });
+        }
+        for node in &all {
+            std::fs::copy(&saved, fixture.bed.layout.disk(node, "var/lib/by-hand.db")).unwrap();
+            let (name, peer) = (&node.name, peer(node));
+            let script = format!(
+                "mv /var/lib/etcd /var/lib/etcd.old
+                 etcdutl snapshot restore /var/lib/by-hand.db --data-dir=/var/lib/etcd --name={name} \
+                   --initial-cluster={peers} --initial-advertise-peer-urls={peer} \
+                   --bump-revision=1000000000 --mark-compacted
+                 mv /run/etcd.yaml /run/kube-apiserver.yaml {MANIFESTS}/"
+            );
+            shell(node, &script);
+        }
+        until_three_serve(fixture);
+    })
+}
+
+/// Returns the node that stays on, once its API server has noticed.
+fn lose_two_nodes(fixture: &Fixture) -> (Node, Vec<Node>) {
+    let mut others = fixture.bed.options().all();
+    let last = others.remove(0);
+    fixture.bed.power_cut(&others).unwrap();
+    // No administrator reacts sooner.
+    std::thread::sleep(std::time::Duration::from_secs(10));
+    (last, others)
+}
+
+/// Both procedures end with a restart of the API server, whose cache may be ahead of the data.
+fn restart_api_server(fixture: &Fixture, node: &Node) {
+    faults::signal(node, Process::KubeApiserver, faults::Signal::Kill).unwrap();
+    fixture.bed.wait_api().unwrap();
+}
+
+fn recover_by_hand(fixture: &Fixture) -> f32 {
+    let (last, _) = lose_two_nodes(fixture);
+    seconds("recovery by hand", || {
+        let flag = r"s/^\( *\)- etcd$/&\n\1- --force-new-cluster/";
+        shell(
+            &last,
+            &format!(
+                "sed '{flag}' {MANIFESTS}/etcd.yaml > /etc/etcd.yaml; mv /etc/etcd.yaml {MANIFESTS}/"
+            ),
+        );
+        let health = ["endpoint", "health", "--command-timeout=1s"];
+        let endpoint = format!("https://{}:2379", last.ip());
+        fixture.until("etcd serves", LIMIT, || fixture.bed.etcdctl(&endpoint, &health).is_ok());
+        restart_api_server(fixture, &last);
+    })
+}
+
+#[test]
+fn restore_and_recovery_beside_the_manual_procedures() {
+    let manual = {
+        let fixture = Fixture::kubeadm(3);
+        [restore_by_hand(&fixture), recover_by_hand(&fixture)]
+    };
+    let fixture = Fixture::adopted(3);
+    fixture.plugin(&["backup", "small"], 0, &[]);
+    let restore = seconds("restore by the operator", || {
+        fixture.plugin(&["restore", "small", "--may-lose-writes"], 0, &["is restored"]);
+        until_three_serve(&fixture);
+    });
+    fixture.until("three voters", LIMIT, || status(&fixture, "etcd", "kube-etcd")["size"] == 3);
+    fixture.wait_for("Ready", LIMIT);
+    let (last, others) = lose_two_nodes(&fixture);
+    let recovery = seconds("recovery by the operator", || {
+        let [one, other] = [0, 1].map(|index| others[index].ip().to_string());
+        recover(&last, &["from-survivor", "--may-lose-writes", "--gone", &one, "--gone", &other])
+            .unwrap();
+        restart_api_server(&fixture, &last);
+    });
+    println!("== ratios: restore {:.2}, recovery {:.2}", restore / manual[0], recovery / manual[1]);
+}
