@@ -83,6 +83,37 @@ spec:
                 description: 'Ignored: this is the backup policy of v1beta1. Use an EtcdBackup instead.'
                 nullable: true
                 x-kubernetes-preserve-unknown-fields: true
+              backupEncryption:
+                description: |-
+                  Encrypts the backups that are taken from now on: those of all EtcdBackups, and those that
+                  the operator takes before a change.
+                nullable: true
+                properties:
+                  identitySecret:
+                    description: |-
+                      Name of a Secret in this namespace whose key `identity` has the private key of one
+                      recipient. Restore tests need it; other commands then need no `--identity`.
+                    nullable: true
+                    type: string
+                  recipients:
+                    description: Public keys, as `age-keygen -y` prints them. The private key of any one decrypts a backup.
+                    items:
+                      maxLength: 2048
+                      type: string
+                    maxItems: 8
+                    minItems: 1
+                    type: array
+                    x-kubernetes-validations:
+                    - message: 'spec.backupEncryption.recipients: each must be a public key that starts with age1, as age-keygen -y FILE prints it'
+                      rule: self.all(key, key.matches('^age1(pq1)?[02-9ac-hj-np-z]{58,}$'))
+                    - message: 'spec.backupEncryption.recipients: all or none must be post-quantum keys'
+                      rule: self.all(key, key.startsWith('age1pq1')) || self.all(key, !key.startsWith('age1pq1'))
+                required:
+                - recipients
+                type: object
+                x-kubernetes-validations:
+                - message: 'spec.backupEncryption.recipients: the key in identitySecret is itself inside the backups, and is lost with the cluster; add a second recipient, whose private key you keep elsewhere'
+                  rule: '!has(self.identitySecret) || self.recipients.exists(key, key != self.recipients[0])'
               etcd:
                 description: |-
                   Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change

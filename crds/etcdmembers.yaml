@@ -215,6 +215,11 @@ spec:
                       dbSha256:
                         description: SHA-256 (hexadecimal) of the database.
                         type: string
+                      recipients:
+                        description: Public keys to which the backup is encrypted.
+                        items:
+                          type: string
+                        type: array
                       url:
                         description: |-
                           Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read
@@ -225,6 +230,9 @@ spec:
                     - dbSha256
                     - url
                     type: object
+                  sealedIdentity:
+                    description: Private keys for an encrypted backup, encrypted to `status.agentRecipient`, in hexadecimal.
+                    type: string
                 required:
                 - id
                 - path
@@ -343,6 +351,13 @@ spec:
                 required:
                 - id
                 type: object
+              recipients:
+                description: |-
+                  Public keys of age to which backups, recordings and snapshots on this node are encrypted.
+                  It is updated with each such request.
+                items:
+                  type: string
+                type: array
               recordings:
                 description: Requests to record every change of the cluster on this node.
                 items:
@@ -472,6 +487,11 @@ spec:
                       dbSha256:
                         description: SHA-256 (hexadecimal) of the database.
                         type: string
+                      recipients:
+                        description: Public keys to which the backup is encrypted.
+                        items:
+                          type: string
+                        type: array
                       url:
                         description: |-
                           Signed URL of the backup, valid for 15 minutes. Anyone who can read this field can read
@@ -482,6 +502,9 @@ spec:
                     - dbSha256
                     - url
                     type: object
+                  sealedIdentity:
+                    description: Private keys for an encrypted backup, encrypted to `status.agentRecipient`, in hexadecimal.
+                    type: string
                   to:
                     description: |-
                       The moment to restore if `path` is the directory of a continuous backup: a revision or a time
@@ -856,6 +879,12 @@ spec:
                   Whether the address in the member's URLs is missing from all of the node's interfaces, so
                   that etcd cannot listen on it.
                 type: boolean
+              agentRecipient:
+                description: |-
+                  Public key of age to which an identity for this agent is encrypted. It changes when the agent
+                  restarts.
+                nullable: true
+                type: string
               agentVersion:
                 default: ''
                 description: Version of the agent.

@@ -249,6 +249,12 @@ spec:
                 required:
                 - path
                 type: object
+              sealedIdentity:
+                description: |-
+                  Set by `kubectl etcd restore --identity`: private keys for an encrypted backup, which only the
+                  running agents can decrypt. Defaults to the cluster's `spec.backupEncryption.identitySecret`.
+                nullable: true
+                type: string
               to:
                 description: |-
                   The moment of a continuous backup to restore: a revision, or a time in RFC 3339 format such
@@ -272,7 +278,7 @@ spec:
             - message: 'spec.gcs: required when spec.backupStorageType is GCS, and not allowed otherwise'
               rule: has(self.gcs) == (self.backupStorageType == 'GCS')
             - message: 'spec.to: a file has only one moment; name the EtcdBackup, or the directory or prefix of a continuous backup'
-              rule: '!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : '''').endsWith(''.db.zst'')'
+              rule: '!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : '''').matches(''[.]db[.]zst([.]age)?$'')'
           status:
             description: |-
               Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this

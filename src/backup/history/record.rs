@@ -215,7 +215,11 @@ impl Recorder<'_> {
         let catalog = Catalog::of(self.store).await?;
         let time = catalog.segments_of(tag).map(|it| it.until).max().unwrap_or_default();
         let newest = catalog.segments_of(tag).max_by_key(|it| (it.last, it.last - it.after));
-        let Some(newest) = newest else { return Ok(End::default()) };
+        let Some(newest) = newest else {
+            // The segments before a new snapshot are pruned.
+            let revision = catalog.backups_of(tag).next_back().map_or(0, |it| it.manifest.revision);
+            return Ok(End { revision, ..End::default() });
+        };
         let mut events = None;
         if !self.state.can_read(newest) {
             return Ok(End { revision: newest.last, time, events });

@@ -8,7 +8,7 @@ use etcd_operator_api::backup::{Recording, RestorableWindow};
 use etcd_operator_types::Timestamp;
 use tokio::sync::Notify;
 
-use super::catalog::{Catalog, Window};
+use super::catalog::{Catalog, LONGEST_PAUSE, Window};
 use super::record::Notice;
 use super::segment::Segment;
 use crate::encryption::Cipher;
@@ -104,8 +104,16 @@ impl State {
     /// Ignores a listing that is older than the last announced snapshot.
     pub(super) fn listed(&self, announced: u64, own: &Catalog, needs_snapshot: bool) {
         let bytes = own.backups.iter().map(|it| &it.manifest.bytes).chain(own.segments.values());
-        let listed =
-            Listed { windows: own.windows(), snapshots: own.backups.len(), bytes: bytes.sum() };
+        let mut windows = own.windows();
+        // A new snapshot may be ahead of the stored segments. The window before it is about to reach it.
+        if let [.., growing, snapshot] = &windows[..]
+            && growing.tag == snapshot.tag
+            && own.segments_of(&growing.tag).map(|it| it.last).max() == Some(growing.last)
+            && snapshot.from.since(growing.until) <= LONGEST_PAUSE
+        {
+            windows.pop();
+        }
+        let listed = Listed { windows, snapshots: own.backups.len(), bytes: bytes.sum() };
         let mut known = self.known();
         if known.announced == announced {
             (known.listed, known.needs_snapshot) = (Some(listed), needs_snapshot);
@@ -184,7 +192,7 @@ impl State {
 }
 
 fn extend(window: &mut Window, segment: &Segment) {
-    let is_prompt = segment.from.since(window.until) <= super::catalog::LONGEST_PAUSE;
+    let is_prompt = segment.from.since(window.until) <= LONGEST_PAUSE;
     if window.tag == segment.tag && segment.after <= window.last && is_prompt {
         window.last = window.last.max(segment.last);
         window.until = window.until.max(segment.until);

@@ -92,7 +92,8 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
         std::thread::sleep(Duration::from_secs(1));
         clock()
     });
-    for _ in 0..2 {
+    // The turn of a minute may fall between them, and leave one by itself.
+    for _ in 0..3 {
         history.reaches(writes.make(member, 50).revision, &recording);
     }
     let recorded = Vec::from_iter(history.catalog().segments.into_keys());

@@ -24,16 +24,18 @@ fn refuses(history: &History, moment: Moment, phrase: &str) {
 }
 
 /// `set_away` stops and starts the bucket's server.
-pub fn outlast_an_outage(bucket: Bucket, mut set_away: impl FnMut(bool)) {
+pub fn outlast_an_outage(bucket: Bucket, mut set_away: Option<impl FnMut(bool)>) {
     let (cluster, mut history, mut writes) =
         (Cluster::start(1, &[]), History::new(), Writes::new());
     history.bucket = Some(bucket);
     let recording = history.record(&cluster);
     recording.says("took the snapshot");
-    set_away(true);
+    set_away.iter_mut().for_each(|set| set(true));
     let during = writes.make(&cluster.members[0], 100);
-    recording.says("cannot write");
-    set_away(false);
+    if let Some(set) = &mut set_away {
+        recording.says("cannot write");
+        set(false);
+    }
     let after = writes.make(&cluster.members[0], 100);
     history.reaches(after.revision, &recording);
     [during, after].iter().for_each(|state| restores(&history, state));
