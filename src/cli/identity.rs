@@ -1,7 +1,7 @@
-//! The flag `--identity`.
+//! The flags `--identity` and `--recipient`.
 
 use clap::Args;
-use etcd_operator_backup::Identities;
+use etcd_operator_backup::{Identities, check_recipients};
 
 #[derive(Args)]
 pub(crate) struct IdentityFlag {
@@ -13,6 +13,11 @@ pub(crate) struct IdentityFlag {
 fn read(file: &str) -> Result<Identities, String> {
     let bytes = std::fs::read(file).map_err(|error| error.to_string())?;
     String::from_utf8_lossy(&bytes).parse().map_err(|error| format!("{error}"))
+}
+
+pub(crate) fn parse_recipient(key: &str) -> Result<String, &'static str> {
+    let checked = check_recipients(&[key.to_owned()]).map(|()| key.to_owned());
+    checked.map_err(|_| "not a public key of age; use the output of age-keygen -y FILE")
 }
 
 impl IdentityFlag {

@@ -152,13 +152,7 @@ async fn stage(
     }
     let is_search = !matches!(question, Question::At(_));
     let staged = despite_merges(|| async move {
-        let mut chains = Catalog::of(store).await?.chains(moment, zone)?;
-        // Older snapshots may have other keys.
-        let recipients = chains.first().map(|chain| chain.snapshot.manifest.recipients.clone());
-        chains.retain(|chain| {
-            let own = &chain.snapshot.manifest.recipients;
-            own.is_empty() || Some(own) == recipients.as_ref()
-        });
+        let chains = Catalog::of(store).await?.chains(moment, zone)?;
         let chain = if is_search { chains.last() } else { chains.first() };
         let none =
             || etcd_operator_backup::Error::Config("no snapshot leads to that moment".into());

@@ -57,7 +57,7 @@ async fn take(context: MemberContext, request: Request) -> Result<SnapshotStatus
     let Request { id, name, endpoint, pki, reserve } = request;
     let recipients = &context.member.spec.recipients;
     let encryption = if recipients.is_empty() { "" } else { ENCRYPTED };
-    let (dir, file_name) = (context.paths().snapshots(), format!("{name}.db{encryption}"));
+    let (dir, file_name) = (context.paths().snapshots(), format!("{name}.db") + encryption);
     let (file, record) = (dir.join(&file_name), dir.join(format!("{name}.json")));
     if let Ok(Some(status)) = files::read_json::<SnapshotStatus>(&record)
         && Path::new(&status.path).file_name().is_some_and(|name| dir.join(name).exists())

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::catalog::{Catalog, Window, reached};
+use super::catalog::{Catalog, Window};
 use super::chain::{Chain, Cut, Extracted};
 use super::fold::FoldError;
 use super::moment::Moment;
@@ -94,13 +94,12 @@ impl Catalog {
         Ok(chains)
     }
 
-    /// The chain from the previous snapshot to this one, unless there is a gap or the keys differ.
+    /// The chain from the previous snapshot to this one, unless there is a gap.
     #[must_use]
     pub fn chain_to(&self, later: &Manifest) -> Option<Chain> {
         let tag = tag_of(later);
         let previous = self.backups_of(&tag).rfind(|it| it.manifest.revision < later.revision)?;
         self.chain(previous, later.revision)
-            .filter(|_| previous.manifest.recipients == later.recipients)
     }
 
     fn chain(&self, snapshot: &Backup, revision: i64) -> Option<Chain> {
@@ -115,8 +114,6 @@ impl Catalog {
         let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
         let started = self.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time);
         let (closed, open): (Vec<_>, Vec<_>) = started.partition(|it| it.until <= time);
-        let snapshots = self.backups_of(&window.tag).filter(|it| reached(it) <= time);
-        let known = closed.iter().map(|it| it.last).chain(snapshots.map(|it| it.manifest.revision));
-        (known.fold(window.first, i64::max).min(window.last), open)
+        (closed.iter().map(|it| it.last).fold(window.first, i64::max).min(window.last), open)
     }
 }

@@ -163,6 +163,7 @@ impl Recorder<'_> {
                 cluster_id: cluster.to_string(),
                 lineage: self.request.lineage.max(1),
             },
+            &self.request.recipients,
         );
         let mut end = self.stored_end(&tag).await?;
         let record = async {
@@ -222,6 +223,7 @@ impl Recorder<'_> {
         };
         let mut events = None;
         if !self.state.can_read(newest) {
+            self.state.resumed_unverified((self.clock)());
             return Ok(End { revision: newest.last, time, events });
         }
         let stored = self.store.get(&newest.name()).await?;

@@ -29,7 +29,7 @@ const LARGEST_ENTRY: u32 = 1 << 30;
 /// A segment, as its name describes it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
-    /// A digest of the EtcdBackup's name, the cluster and its lineage.
+    /// A digest of the EtcdBackup's name, the cluster, its lineage, and the recipients.
     pub tag: String,
     /// The revision before its first.
     pub after: i64,
@@ -43,15 +43,17 @@ pub struct Segment {
     pub is_encrypted: bool,
 }
 
-pub(super) fn tag(backup: &str, of: &ClusterLineage) -> String {
+/// With other keys a new chain starts, so that a snapshot's key also opens its segments.
+pub(super) fn tag(backup: &str, of: &ClusterLineage, recipients: &[String]) -> String {
     let ClusterLineage { cluster_uid, cluster_id, lineage } = of;
-    let digest = Sha256::digest(format!("{backup}/{cluster_uid}/{cluster_id}/{lineage}"));
+    let keys = recipients.concat();
+    let digest = Sha256::digest(format!("{backup}/{cluster_uid}/{cluster_id}/{lineage}{keys}"));
     hex(digest.get(..8).unwrap_or_default())
 }
 
 /// The tag of the segments that continue a snapshot.
 pub(super) fn tag_of(snapshot: &Manifest) -> String {
-    tag(&snapshot.backup, &snapshot.cluster_lineage())
+    tag(&snapshot.backup, &snapshot.cluster_lineage(), &snapshot.recipients)
 }
 
 impl Segment {

@@ -45,6 +45,8 @@ struct Known {
     short_since: Option<Timestamp>,
     /// The recent encrypted segments that this recorder has written. It cannot read others.
     readable: BTreeSet<Segment>,
+    /// When it resumed after a segment that it could not compare with etcd's history.
+    unverified_at: Timestamp,
 }
 
 impl Known {
@@ -73,6 +75,15 @@ impl State {
         let readable = &mut self.known().readable;
         readable.retain(|it| segment.until.since(it.until) < MERGED_WITHIN);
         readable.extend(segment.is_encrypted.then(|| segment.clone()));
+    }
+
+    pub(super) fn resumed_unverified(&self, now: Timestamp) {
+        self.known().unverified_at = now;
+    }
+
+    /// etcd may have been restored by hand before this time, so an older snapshot is no base.
+    pub(super) fn unverified_at(&self) -> Timestamp {
+        self.known().unverified_at
     }
 
     pub(super) fn can_read(&self, segment: &Segment) -> bool {

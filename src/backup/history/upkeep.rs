@@ -78,7 +78,7 @@ impl Recorder<'_> {
     async fn round(&self, tag: &str) -> Result<(), Error> {
         let (announced, now) = (self.state.announced(), (self.clock)());
         let mut own = self.own(tag).await?;
-        let is_due = is_backup_due(&own, tag, self.window, &self.request.recipients, now);
+        let is_due = is_backup_due(&own, tag, self.window, self.state.unverified_at(), now);
         let last = own.backups.last().filter(|_| is_due);
         let room = last.map_or(0, |it| it.manifest.db_bytes) + HEADROOM_BYTES;
         // A store that refuses deletions is still recorded into.
@@ -109,13 +109,12 @@ impl Recorder<'_> {
         // If something else has filled the disk, giving up the window would not help.
         let may_shrink = is_lasting && missing.is_some_and(|bytes| bytes <= own.removable_bytes());
         for base in own.backups.clone() {
-            let tag = tag_of(&base.manifest);
-            let previous = own.backups_of(&tag).rfind(|it| it.name < base.name).cloned();
+            let previous = own.before(&base).pop();
             let is_needed = previous.filter(|_| now.since(reached(&base)) < self.window);
             if is_needed.is_some() && (!may_shrink || self.budget.check(room).is_ok()) {
                 continue;
             }
-            self.remove_before(own, &tag, &base).await?;
+            self.remove_before(own, &base).await?;
             if let Some(previous) = is_needed {
                 self.state.shortened(reached(&base) + self.window);
                 self.tell(Notice::Shortened(&previous.name));
@@ -132,31 +131,29 @@ impl Recorder<'_> {
     }
 
     /// Removes what is needed only for the moments before a snapshot.
-    async fn remove_before(
-        &self,
-        own: &mut Catalog,
-        tag: &str,
-        base: &Backup,
-    ) -> Result<(), Error> {
-        let earlier = Vec::from_iter(own.backups_of(tag).filter(|it| it.name < base.name).cloned());
-        for snapshot in earlier {
-            self.store.remove(&snapshot.name).await?;
-            own.backups.retain(|it| *it != snapshot);
-        }
-        let is_older =
-            |it: &&Segment| it.last <= base.manifest.revision && it.until < reached(base);
-        for segment in Vec::from_iter(own.segments_of(tag).filter(is_older).cloned()) {
+    async fn remove_before(&self, own: &mut Catalog, base: &Backup) -> Result<(), Error> {
+        let earlier = own.before(base);
+        let tags = BTreeSet::from_iter(earlier.iter().chain([base]).map(|it| tag_of(&it.manifest)));
+        own.backups.retain(|it| !earlier.contains(it));
+        let is_older = |it: &&Segment| {
+            it.last <= base.manifest.revision && it.until < reached(base)
+                || own.backups_of(&it.tag).next().is_none()
+        };
+        let segments = own.segments.keys().filter(|it| tags.contains(&it.tag)).filter(is_older);
+        // The snapshots go last, because only they show whose the segments are.
+        for segment in Vec::from_iter(segments.cloned()) {
             self.store.delete(&segment.name()).await?;
             own.segments.remove(&segment);
+        }
+        for snapshot in earlier {
+            self.store.remove(&snapshot.name).await?;
         }
         Ok(())
     }
 
     async fn merge(&self, own: &Catalog, tag: &str, now: Timestamp) -> Result<(), Error> {
         let mut result = Ok(());
-        let is_encrypted = !self.request.recipients.is_empty();
-        let is_readable =
-            |it: &&Segment| it.is_encrypted == is_encrypted && self.state.can_read(it);
+        let is_readable = |it: &&Segment| self.state.can_read(it);
         for (merged, parts) in merges(own, own.segments_of(tag).filter(is_readable), now) {
             match self.merge_one(merged, parts).await {
                 // Another recorder has merged them.
@@ -197,6 +194,13 @@ impl Recorder<'_> {
 }
 
 impl Catalog {
+    /// The earlier snapshots of the same lineage, whatever their keys.
+    fn before(&self, base: &Backup) -> Vec<Backup> {
+        let lineage = base.manifest.cluster_lineage();
+        let earlier = self.backups.iter().filter(|it| it.name < base.name);
+        earlier.filter(|it| it.manifest.cluster_lineage() == lineage).cloned().collect()
+    }
+
     /// The size of all that precedes the newest snapshot of its lineage.
     fn removable_bytes(&self) -> u64 {
         let newest = |tag: &str| self.backups_of(tag).next_back();
@@ -214,7 +218,7 @@ fn is_backup_due(
     catalog: &Catalog,
     tag: &str,
     window: Duration,
-    recipients: &[String],
+    unverified_at: Timestamp,
     now: Timestamp,
 ) -> bool {
     let Some((run, parts)) = runs(catalog.segments_of(tag), None).pop() else { return false };
@@ -224,7 +228,7 @@ fn is_backup_due(
     let later = parts.into_iter().filter(|it| it.after >= base.manifest.revision);
     let changed: u64 = later.filter_map(|it| catalog.segments.get(it)).sum();
     now.since(reached(base)) >= window / SNAPSHOTS
-        || base.manifest.recipients != recipients
+        || reached(base) < unverified_at
         || changed >= base.manifest.bytes.max(LEAST_CHANGE)
 }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_api::cluster::{AdoptionStatus, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm};
+use etcd_operator_api::cluster::{
+    AdoptionStatus, BackupEncryption, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm,
+};
 use etcd_operator_client::clock;
 use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::AdoptionPhase;
@@ -62,6 +64,9 @@ pub struct AdoptArgs {
     allow_pause: bool,
     #[command(flatten)]
     backup: DefaultBackup,
+    /// Encrypt all backups to this public key of age (repeatable)
+    #[arg(long, value_name = "KEY", value_parser = crate::identity::parse_recipient)]
+    recipient: Vec<String>,
     /// How long to wait, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
     timeout: u64,
@@ -268,13 +273,24 @@ impl AdoptArgs {
             allow_pause: self.allow_pause || earlier.is_some_and(|earlier| earlier.allow_pause),
             release: false,
         };
+        let backup_encryption = (!self.recipient.is_empty()).then(|| BackupEncryption {
+            recipients: self.recipient.clone(),
+            identity_secret: None,
+        });
         let written = if existing.is_some() {
-            let patch = Patch::Merge(json!({"spec": {"kubeadm": kubeadm}}));
-            api.patch(name, &PatchParams::default(), &patch).await
+            let mut patch = json!({"spec": {"kubeadm": kubeadm}});
+            if backup_encryption.is_some() {
+                objects::set(&mut patch, "/spec/backupEncryption", json!(backup_encryption));
+            }
+            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
-            let spec =
-                EtcdClusterSpec { size, kubeadm: Some(kubeadm), ..EtcdClusterSpec::default() };
+            let spec = EtcdClusterSpec {
+                size,
+                kubeadm: Some(kubeadm),
+                backup_encryption,
+                ..EtcdClusterSpec::default()
+            };
             api.create(&PostParams::default(), &EtcdCluster::new(name, spec)).await
         };
         Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)

@@ -104,6 +104,13 @@ async fn release_cluster(
     deleted.map_err(InstallError::api("cannot delete the default EtcdBackup"))?;
     let deleted = api.delete(name, &DeleteParams::default()).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
+    if let Some(keys) = cluster.spec.backup_encryption {
+        let flags = Vec::from_iter(keys.recipients.iter().map(|key| format!("--recipient {key}")));
+        crate::output::errln!(
+            "Note: the backups were encrypted. To keep that if you adopt again, pass: {}",
+            flags.join(" ")
+        );
+    }
     Ok(())
 }
 

@@ -124,6 +124,9 @@ async fn in_bucket(
     seconds: i64,
 ) -> Result<(), StoreError> {
     let (name, generation) = (backup.name_any(), backup.metadata.generation);
+    // A recorder must not go on with other keys, even if the next one cannot start.
+    let recipients = cluster.spec.recipients();
+    context.recorders.retain(|it| it.request.backup != name || it.request.recipients == recipients);
     let bucket =
         stores::configure(context, &backup.spec.bucket().ok_or(StoreError::NoBucket)?).await;
     let bucket = bucket.inspect_err(|_| {

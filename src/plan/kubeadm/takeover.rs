@@ -182,6 +182,10 @@ fn release(o: &Observed, kubeadm: &Kubeadm, members: &[ListedMember], target: Ta
         .unwrap_or_else(|| after_moving_leader(members, target.member, step))
 }
 
+fn images<'a>(o: &'a Observed, kubeadm: &'a Kubeadm) -> impl Iterator<Item = &'a str> {
+    o.seats.iter().filter_map(|seat| Some(kubeadm.node(&seat.node)?.image.as_str()))
+}
+
 /// One or two voters have no quorum during a restart. `long_pause` has already accepted that.
 fn restart(members: &[ListedMember]) -> Restart {
     if members.len() > 2 { Restart::WhileQuorum } else { Restart::Overruled }
@@ -197,6 +201,7 @@ fn obstacle(
     // The first adoption and a release run the same etcd with the same flags, and are verified. A
     // changed manifest may have a version that fails only later.
     let is_unchanged = target.node.state != AdoptionState::Outdated
+        && images(o, kubeadm).all(|image| image == target.node.image)
         && (!kubeadm.was_adopted || kubeadm.goal == Goal::Release);
     let settle = if is_unchanged { Duration::ZERO } else { kubeadm.settle };
     if kubeadm.requested_at.is_some_and(|at| o.now.since(at) < TAKEOVER_TIME + settle) {

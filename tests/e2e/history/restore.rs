@@ -183,11 +183,7 @@ fn three_disks_are_lost_and_the_bucket_has_every_write_that_is_ten_seconds_old()
     fixture.bed.start(&all[..1]).unwrap();
     until_keeper_reports(&all[0], &fixture, "EmptyAndNoAnswer");
     let gone = ["--gone", &all[1].ip().to_string(), "--gone", &all[2].ip().to_string()];
-    recover(
-        &all[0],
-        &[&["from-snapshot", "/var/lib/from-bucket", "--may-lose-writes"][..], &gone].concat(),
-    )
-    .unwrap();
+    recover(&all[0], &[&["from-snapshot", "/var/lib/from-bucket"][..], &gone].concat()).unwrap();
     fixture.bed.start(&all[1..]).unwrap();
     fixture.bed.wait_api().unwrap();
 

@@ -49,6 +49,8 @@ fn command_lines_parse() {
         for arguments in lines(&block).iter().flat_map(|line| calls(line)) {
             checked += 1;
             match Cli::command().no_binary_name(true).try_get_matches_from(&arguments) {
+                // The file of `--identity` is read at once.
+                Err(error) if error.to_string().contains("No such file") => {}
                 Err(error)
                     if !matches!(
                         error.kind(),

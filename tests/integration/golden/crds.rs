@@ -3,7 +3,7 @@
 
 use serde_json::Value;
 
-use super::facts::Facts;
+use super::facts::{Facts, released};
 use super::{binary, files_below, read};
 
 #[test]
@@ -70,7 +70,9 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
                 .for_each(|field| facts.constrain(path, &format!("requires {}", text(field)))),
             "x-kubernetes-validations" => items(value)
                 .iter()
-                .for_each(|rule| facts.constrain(path, &format!("rule {}", text(&rule["rule"])))),
+                .map(|rule| text(&rule["rule"]))
+                .filter(|rule| !needs_a_new_field(path, rule))
+                .for_each(|rule| facts.constrain(path, &format!("rule {rule}"))),
             "x-kubernetes-int-or-string" => {
                 facts.add(format!("{path} {keyword} {value}"));
                 facts.add(format!(r#"{path} type "integer""#));
@@ -84,6 +86,16 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
             _ => facts.constrain(path, &format!("{keyword} {value}")),
         }
     }
+}
+
+/// Whether a rule holds for every object that lacks a field which no release has.
+fn needs_a_new_field(path: &str, rule: &str) -> bool {
+    let Some((field, _)) = rule.split_once("has(self.").and_then(|(_, it)| it.split_once(')')) else {
+        return false;
+    };
+    let is_guarded = rule.starts_with(&format!("!has(self.{field}) || "))
+        || rule == format!("has(self.{field}) == has(oldSelf.{field})");
+    is_guarded && !released("crds").contains(&format!("{path}.{field}"))
 }
 
 fn items(list: &Value) -> &[Value] {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use etcd_operator_backup::NoLimit;
-use etcd_operator_backup::history::Moment;
+use etcd_operator_backup::history::{Catalog, Moment, Segment};
 use etcd_operator_types::Timestamp;
 
 use super::commands::{snapshot, text};
@@ -103,10 +103,11 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     wait_for("the merge", || recording.log(), || (left() <= 1).then_some(()));
     drop(recording);
 
-    let missed = writes.make(member, 50);
+    let (missed, last_missed) = (writes.make(member, 50), writes.make(member, 5));
     let recording = record(&history);
-    history.reaches(missed.revision, &recording);
-    assert_eq!(history.catalog().backups.len(), 1, "{}", recording.log());
+    history.reaches(last_missed.revision, &recording);
+    recording.says("took the snapshot");
+    assert!(!recording.log().contains("are not recorded"), "{}", recording.log());
     drop(recording);
 
     history.recipients = vec![new];
@@ -127,9 +128,16 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     assert!(error.contains(&format!("encrypted with age to {old}")), "{error}");
     history.keys = read(&old_file);
     history.restore(Moment::Time(time), &early, &etcd_bin("etcd"));
-    history.restore(
-        Moment::Revision(missed.revision - 1),
-        &super::harness::State::of(member, missed.revision - 1),
-        &etcd_bin("etcd"),
-    );
+    history.restore(Moment::Revision(missed.revision), &missed, &etcd_bin("etcd"));
+
+    // What the old key opens leaves the window like anything else.
+    MINUTES.store(2000, Relaxed);
+    let recording = record(&history);
+    let is_gone = || {
+        let Catalog { backups, segments } = history.catalog();
+        let is_old = |it: &Segment| it.tag == recorded[0].tag;
+        backups.iter().all(|it| it.manifest.recipients != [old.as_str()])
+            && !segments.keys().any(is_old)
+    };
+    wait_for("the old files to be pruned", || recording.log(), || is_gone().then_some(()));
 }
