@@ -90,7 +90,8 @@ fn add_schema(facts: &mut Facts, path: &str, schema: &Value) {
 
 /// Whether a rule holds for every object that lacks a field which no release has.
 fn needs_a_new_field(path: &str, rule: &str) -> bool {
-    let Some((field, _)) = rule.split_once("has(self.").and_then(|(_, it)| it.split_once(')')) else {
+    let Some((field, _)) = rule.split_once("has(self.").and_then(|(_, it)| it.split_once(')'))
+    else {
         return false;
     };
     let is_guarded = rule.starts_with(&format!("!has(self.{field}) || "))
