@@ -3,8 +3,6 @@ package conformance
 import (
 	"context"
 	"fmt"
-	"io"
-	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -79,7 +77,7 @@ func eachWay(b *testing.B, size int, measure func(b *testing.B, direct, url stri
 			case "relay":
 				relay := relaytest.Start(b, "n0", urls[:1])
 				url, memory = relay.URL, func() string {
-					return fmt.Sprintf("; at most %.0f MiB, %s", field(b, relay, "status", "VmHWM:", 0)/1024, voided(b, relay))
+					return fmt.Sprintf("; at most %.0f MiB", field(b, relay, "status", "VmHWM:", 0)/1024)
 				}
 			case "grpc-proxy":
 				url = startProxy(b, url)
@@ -88,18 +86,6 @@ func eachWay(b *testing.B, size int, measure func(b *testing.B, direct, url stri
 			fmt.Printf("\n%s: %s%s\n", b.Name(), result, memory())
 		})
 	}
-}
-
-func voided(b *testing.B, relay relaytest.Relay) string {
-	response, err := http.Get(relay.StatusURL + "/metrics")
-	relaytest.Must(b, err)
-	defer response.Body.Close()
-	text, err := io.ReadAll(response.Body)
-	relaytest.Must(b, err)
-	lines := slices.DeleteFunc(strings.Split(string(text), "\n"), func(line string) bool {
-		return strings.HasPrefix(line, "#") || !strings.Contains(line, "doubt") && !strings.Contains(line, "bare")
-	})
-	return strings.ReplaceAll(fmt.Sprint(lines), "etcd_operator_relay_", "")
 }
 
 func connectMany(b *testing.B, url string, count int) (clients []*clientv3.Client) {

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
 use self::pool::Pool;
-use self::stream::{Origin, REQUEST_BUDGET, Request, Requests, Responder, Retry};
+use self::stream::{Budget, Origin, Request, Requests, Responder, Retry};
 use self::wait::wait;
 use crate::tls::HTTP2;
 use crate::upstream::Upstream;
@@ -36,6 +36,9 @@ use crate::wire::{frame, method};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Each list may hold 1 MiB.
 const MAX_LISTS: usize = 64;
+/// More writes at once would only wait in etcd, and be doubted there. The other slots are for
+/// attempts that are being settled.
+const MAX_WRITES: usize = 256;
 /// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect
 /// at once.
 const DRAIN_SPREAD_MS: u64 = 2000;
@@ -46,8 +49,9 @@ const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) struct Server {
     upstream: Arc<Upstream>,
     slots: Pool,
-    budget: Arc<Semaphore>,
+    budget: Arc<Budget>,
     lists: Semaphore,
+    writes: Semaphore,
     /// Cancelled when the worker is to stop.
     pub(crate) draining: CancellationToken,
 }
@@ -92,8 +96,9 @@ impl Server {
         Self {
             upstream,
             slots: Pool::new(slots),
-            budget: Arc::new(Semaphore::new(REQUEST_BUDGET)),
+            budget: Arc::new(Budget::new()),
             lists: Semaphore::new(MAX_LISTS),
+            writes: Semaphore::new(MAX_WRITES),
             draining: CancellationToken::new(),
         }
     }
@@ -191,8 +196,10 @@ impl Server {
         let [wants_leader, has_deadline] =
             ["hasleader", "grpc-timeout"].map(|name| headers.remove(name).is_some());
         let head = Head { method, headers };
-        let (mut requests, mut responder) =
-            (Requests::new(body, Arc::clone(&self.budget)), Responder::new(respond));
+        let (mut requests, mut responder) = (
+            Requests::new(body, Arc::clone(&self.budget), head.method == method::WATCH),
+            Responder::new(respond),
+        );
         if head.method == method::WATCH {
             self.upstream.metrics.requests.inc("watch");
             return watch::serve(&self.upstream, &head, requests, responder, wants_leader, origin)
@@ -273,7 +280,10 @@ impl Server {
             Some(Handler::Guarded(guardable)) => {
                 requests.inc("write");
                 drop(frame);
-                let applied = write::apply(Arc::clone(&self), head, request, guardable);
+                let applied = async {
+                    let _turn = self.writes.acquire().await;
+                    write::apply(Arc::clone(&self), head, request, guardable).await
+                };
                 let response = wait(&mut responder, write_limit, applied).await;
                 if response.is_ok() && origin.is_api_servers_port {
                     upstream.clients.wrote();

@@ -15,7 +15,26 @@ use crate::upstream::link::{Failure, Incoming};
 use crate::wire::frame::{self, Boundaries};
 
 /// The bytes of all requests that the relay holds. Beyond it, bodies are not read.
-pub(super) const REQUEST_BUDGET: usize = 64 << 20;
+const REQUEST_BUDGET: usize = 64 << 20;
+/// About what a call needs beside its request.
+const CALL_OVERHEAD: usize = 8 << 10;
+/// The calls that may wait for the budget. Each may have 64 KiB in h2's buffers.
+const MAX_WAITING: usize = 512;
+
+/// Bounds the memory of the requests.
+pub(super) struct Budget {
+    bytes: Arc<Semaphore>,
+    waiting: Semaphore,
+}
+
+impl Budget {
+    pub(super) fn new() -> Self {
+        Self {
+            bytes: Arc::new(Semaphore::new(REQUEST_BUDGET)),
+            waiting: Semaphore::new(MAX_WAITING),
+        }
+    }
+}
 
 /// The connection on which a call arrived.
 #[derive(Clone)]
@@ -36,13 +55,15 @@ pub(super) struct Request {
 pub(super) struct Requests {
     body: RecvStream,
     buffer: BytesMut,
-    budget: Arc<Semaphore>,
+    budget: Arc<Budget>,
+    /// A watch is never rejected, because its client would list again.
+    is_watch: bool,
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Requests {
-    pub(super) fn new(body: RecvStream, budget: Arc<Semaphore>) -> Self {
-        Self { body, buffer: BytesMut::new(), budget, permit: None }
+    pub(super) fn new(body: RecvStream, budget: Arc<Budget>, is_watch: bool) -> Self {
+        Self { body, buffer: BytesMut::new(), budget, is_watch, permit: None }
     }
 
     /// The next message, or `None` at the end of the request. Cancel safe.
@@ -79,10 +100,21 @@ impl Requests {
     async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
         let too_large =
             || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
+        let count = size.saturating_add(CALL_OVERHEAD);
         let count =
-            u32::try_from(size).ok().filter(|_| size <= REQUEST_BUDGET).ok_or_else(too_large)?;
-        let permit =
-            Arc::clone(&self.budget).acquire_many_owned(count).await.map_err(|_| too_large())?;
+            u32::try_from(count).ok().filter(|_| count <= REQUEST_BUDGET).ok_or_else(too_large)?;
+        let bytes = || Arc::clone(&self.budget.bytes);
+        let permit = match bytes().try_acquire_many_owned(count) {
+            Ok(permit) => permit,
+            Err(_) => {
+                let place = self.budget.waiting.try_acquire();
+                if place.is_err() && !self.is_watch {
+                    // This is etcd's own answer to an overload.
+                    return Err(Status::resource_exhausted("etcdserver: too many requests"));
+                }
+                bytes().acquire_many_owned(count).await.map_err(|_| too_large())?
+            }
+        };
         self.buffer.reserve(size.saturating_sub(self.buffer.len()));
         Ok(permit)
     }

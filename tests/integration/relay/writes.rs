@@ -253,3 +253,25 @@ async fn a_write_in_doubt_ends_with_an_error_after_which_etcds_client_does_not_r
     assert!(!of_go.0.wait().unwrap().success());
     assert_eq!(writes(&relay), 2.0);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_receipts() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    let (mut etcd, mut writes) = (client(&bed, &relay.url()).await, tokio::task::JoinSet::new());
+    members[0].signal(Signal::STOP);
+    for number in 0..8000 {
+        let (mut kv, key) = (etcd.kv_client(), format!("/o/{number}"));
+        writes.spawn(async move { kv.txn(create(&key, vec![b'x'; 2000])).await });
+    }
+    let first = tokio::time::timeout(crate::keeper::common::PATIENCE, writes.join_next()).await;
+    let error = first.unwrap().unwrap().unwrap().unwrap_err();
+    assert!(error.to_string().contains("too many requests"), "{error}");
+    members[0].signal(Signal::CONT);
+    let applied = writes.join_all().await.into_iter().flatten().filter(|it| it.succeeded()).count();
+    let count = etcd_client::GetOptions::new().with_prefix().with_count_only();
+    assert_eq!(etcd.get("/o/", Some(count)).await.unwrap().count(), applied as i64);
+    assert!(applied > 6000, "{applied}");
+    assert_eq!(relay.metric(r#"bare_writes_total{reason="no_slot"}"#), 0.0);
+}
