@@ -183,12 +183,16 @@ fn member_and_start<'a>(
     match observed.decision {
         Decision::Start(reason) => {
             let size = std::fs::metadata(data_dir.join("member/snap/db")).map_or(0, |db| db.len());
-            let check = if reason == KeeperReason::Listed && size <= MAX_SIZE_FOR_INITIAL_CHECK {
-                InitialCheck::On
-            } else {
-                InitialCheck::Off
-            };
-            Some((observed.identity?, Start::Data(check)))
+            let owner = observed.identity?;
+            // Learners that start together would wait 7 s for each other's hash.
+            let mut listed = observed.members.iter().flat_map(|list| &list.members);
+            let is_learner = listed.any(|it| it.id == owner.member && it.is_learner);
+            let is_cheap = size <= MAX_SIZE_FOR_INITIAL_CHECK && !is_learner;
+            let is_checked = reason == KeeperReason::Listed && is_cheap;
+            Some((
+                owner,
+                Start::Data(if is_checked { InitialCheck::On } else { InitialCheck::Off }),
+            ))
         }
         Decision::Join(_) => {
             let owner = observed.identity?;

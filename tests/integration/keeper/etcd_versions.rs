@@ -245,6 +245,7 @@ fn a_learner_whose_first_proposal_is_inside_its_snapshot_is_restarted_once() {
         let keys = bed.etcdctl(&node.client(), &["get", "many-10099", "--consistency=s"]);
         let restarts = node.log().matches("restarting the learner").count();
         assert!(keys["count"] == 1 && restarts <= 1, "{}", node.log());
+        assert!(!node.log().contains("InitialCorruptCheck=true"), "{}", node.log());
         bed.remove(&boot, &node.member_id());
         restarts == 1
     });
