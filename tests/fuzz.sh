@@ -23,7 +23,7 @@ flags="-Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 -Cllvm-arg
 flags+=" -Cllvm-args=-sanitizer-coverage-pc-table -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1 -Cdebug-assertions -Coverflow-checks"
 build=${CARGO_TARGET_DIR:-$PWD/target}/fuzz
 triple=$(rustc -vV | sed -n 's/^host: //p')
-RUSTFLAGS=$flags cargo build --locked -q --profile exhaustive --target "$triple" --target-dir "$build" -p etcd-operator-fuzz --features fuzz --bins
+RUSTFLAGS=$flags cargo build --locked -q --profile exhaustive --target "$triple" --target-dir "$build" -p etcd-operator-fuzz --features fuzz "${targets[@]/#/--bin=fuzz-}"
 
 # What a real etcd writes: some keys, a change of the membership, a snapshot.
 port=$((20000 + RANDOM % 10000))
