@@ -21,6 +21,8 @@ use crate::uploads::UploadState;
 pub(super) const RESYNC: Duration = Duration::from_secs(300);
 const AFTER_WRITE: Duration = Duration::from_millis(50);
 const WHILE_UPLOADING: Duration = Duration::from_secs(2);
+/// A continuous backup stores a change within this time.
+const RECORDING_DELAY: Duration = Duration::from_secs(10);
 const WHILE_DRILLING: Duration = Duration::from_secs(5);
 /// The cluster is unknown, or the node has too many requests.
 const WHILE_BLOCKED: Duration = Duration::from_secs(10);
@@ -179,6 +181,12 @@ async fn reconcile_drill(context: &Context, backup: &EtcdBackup, now: Timestamp)
             let Some(((member, drill), cluster)) = on_node.zip(cluster.as_ref()) else {
                 return Ok(WHILE_DRILLING);
             };
+            // The changes up to a new snapshot may not be stored yet, and would not be compared.
+            let is_new =
+                Timestamp::parse(&drill.began).is_some_and(|at| now.since(at) < RECORDING_DELAY);
+            if backup.spec.continuous.is_some() && is_new {
+                return Ok(WHILE_DRILLING);
+            }
             match apply::drill_identity(context, cluster, member).await {
                 Ok(keys) if apply::request_drill(context, backup, member, drill, &keys).await? => {
                     return Ok(WHILE_DRILLING);
