@@ -11,7 +11,7 @@ use super::moment::Moment;
 use super::segment::{DIRECTORY, Segment, tag_of};
 use crate::error::Error;
 use crate::manifest::Manifest;
-use crate::store::{Backup, Store};
+use crate::store::{Backup, Listing, Store};
 
 /// After a longer interruption, the times of the revisions that were caught up with are unknown.
 pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(15);
@@ -23,6 +23,8 @@ pub struct Catalog {
     pub backups: Vec<Backup>,
     /// The segments, each with its size.
     pub segments: BTreeMap<Segment, u64>,
+    /// Why a manifest could not be read. Its backup is missing above, although it may be intact.
+    pub unread: Option<Error>,
 }
 
 /// A time in which every moment can be restored.
@@ -118,7 +120,9 @@ impl Catalog {
     pub async fn of(store: &Store) -> Result<Self, Error> {
         let parse = |(name, size): (String, u64)| Some((Segment::parse(&name)?, size));
         let segments = store.objects_in(DIRECTORY).await?.into_iter().filter_map(parse).collect();
-        Ok(Self { backups: store.list().await?.backups, segments })
+        let Listing { backups, damaged, .. } = store.list().await?;
+        let mut errors = damaged.into_iter().map(|(_, error)| error);
+        Ok(Self { backups, segments, unread: errors.find(|it| matches!(it, Error::Store { .. })) })
     }
 
     /// Keeps the backups that are wanted, and the segments that may continue them.
@@ -136,12 +140,12 @@ impl Catalog {
         self
     }
 
-    /// The backups of one lineage, oldest first.
+    /// The backups with this tag, oldest first.
     pub(super) fn backups_of(&self, wanted: &str) -> impl DoubleEndedIterator<Item = &Backup> {
         self.backups.iter().filter(move |it| tag_of(&it.manifest) == wanted)
     }
 
-    /// The segments of one lineage, in order.
+    /// The segments with this tag, in order.
     pub(super) fn segments_of(&self, tag: &str) -> impl DoubleEndedIterator<Item = &Segment> {
         self.segments.keys().filter(move |it| it.tag == tag)
     }

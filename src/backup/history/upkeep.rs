@@ -104,6 +104,11 @@ impl Recorder<'_> {
     /// Removes what has left the window, and then its oldest part until there is room for so many
     /// bytes. The newest snapshot of each lineage and the segments after it always stay.
     async fn prune(&self, own: &mut Catalog, room: u64, now: Timestamp) -> Result<(), Error> {
+        // The segments of a snapshot that is not listed would seem to be useless.
+        if let Some(Error::Store { operation, message, reason }) = own.unread.take() {
+            let message = format!("{message}; nothing is pruned until it is readable or removed");
+            return Err(Error::Store { operation, message, reason });
+        }
         let missing = self.budget.check(room).err().map(|error| error.missing());
         let is_lasting = self.state.short_for(missing.is_some(), now) >= SHORTAGE;
         // If something else has filled the disk, giving up the window would not help.

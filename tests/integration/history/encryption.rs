@@ -134,7 +134,7 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     MINUTES.store(2000, Relaxed);
     let recording = record(&history);
     let is_gone = || {
-        let Catalog { backups, segments } = history.catalog();
+        let Catalog { backups, segments, .. } = history.catalog();
         let is_old = |it: &Segment| it.tag == recorded[0].tag;
         backups.iter().all(|it| it.manifest.recipients != [old.as_str()])
             && !segments.keys().any(is_old)

@@ -1,6 +1,7 @@
 //! Interruptions leave either no trace or a named gap, and never a wrong snapshot.
 
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use etcd_operator_backup::history::Moment;
 use etcd_operator_backup::{Bucket, NoLimit, SpaceCheck, SpaceError};
 use etcd_operator_types::Timestamp;
+use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
 use super::harness::{DAY, History, State, Writes, now};
 use crate::doctor::harness::Cluster;
@@ -177,6 +179,38 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     assert_eq!(history.catalog().backups.len(), 2);
     refuses(&history, Moment::Revision(first.revision), "before the first window");
     [second, third].iter().for_each(|state| restores(&history, state));
+}
+
+#[test]
+fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
+    static HOURS: AtomicU64 = AtomicU64::new(0);
+    fn clock() -> Timestamp {
+        now() + Duration::from_secs(3600 * HOURS.load(Relaxed))
+    }
+    let (cluster, history) = (Cluster::start(1, &[]), History::new());
+    let record = || history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+    let recording = record();
+    recording.says("took the snapshot");
+    let state = Writes::new().make(&cluster.members[0], 50);
+    history.reaches(state.revision, &recording);
+    drop(recording);
+    Writes::new().make(&cluster.members[0], 1);
+    HOURS.store(10, Relaxed);
+    record().says("took the snapshot");
+
+    // Root can read any file. The recorder's thread inherits the capabilities of this one.
+    let all = capabilities(None).unwrap();
+    set_capabilities(None, CapabilitySets { effective: CapabilitySet::empty(), ..all }).unwrap();
+    let manifest = history.path().join(history.catalog().backups[0].name.manifest());
+    let set_mode = |mode| fs::set_permissions(&manifest, Permissions::from_mode(mode)).unwrap();
+    set_mode(0);
+    let recording = record();
+    let has_it = || history.catalog().segments.keys().any(|it| it.after < state.revision);
+    let has_run = || recording.log().contains("nothing is pruned") || !has_it();
+    wait_for("a round", || recording.log(), || has_run().then_some(()));
+    drop(recording);
+    set_mode(0o600);
+    restores(&history, &state);
 }
 
 #[test]
