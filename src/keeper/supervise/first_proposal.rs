@@ -59,7 +59,16 @@ fn is_lost(metrics: &str) -> bool {
                 let value = metrics.lines().find_map(|line| line.strip_prefix(&start));
                 value.and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0)
             });
-    is_learner > 0.0 && pending > 0.0 && applied > 0.0 && committed - applied < IN_FLIGHT
+    // etcd 3.5 does not set the gauge from a snapshot.
+    let has_no_vote = is_learner > 0.0 || has_had_no_request(metrics);
+    has_no_vote && pending > 0.0 && applied > 0.0 && committed - applied < IN_FLIGHT
+}
+
+/// The controller asks a learner for its status before it promotes it.
+fn has_had_no_request(metrics: &str) -> bool {
+    let mut counters =
+        metrics.lines().filter(|line| line.starts_with("grpc_server_started_total{")).peekable();
+    counters.peek().is_some() && counters.all(|line| line.ends_with("} 0"))
 }
 
 /// Under load, some committed entries are always being applied.
@@ -82,5 +91,18 @@ mod tests {
         assert!(
             !lost(0, 1, "1e+06") && !lost(1, 0, "1e+06") && !lost(1, 1, "0") && !lost(1, 1, "9")
         );
+    }
+
+    #[test]
+    fn without_the_gauge_only_a_member_that_has_had_no_request_is_restarted() {
+        let lost = |requests: u8| {
+            is_lost(&format!(
+                "etcd_server_is_learner 0\netcd_server_proposals_pending 1\n\
+                 etcd_server_proposals_applied_total 9\netcd_server_proposals_committed_total 9\n\
+                 grpc_server_started_total{{grpc_method=\"Alarm\"}} 0\n\
+                 grpc_server_started_total{{grpc_method=\"Status\"}} {requests}\n"
+            ))
+        };
+        assert!(lost(0) && !lost(1) && !lost(10));
     }
 }

@@ -232,21 +232,38 @@ fn three_members_upgrade_from_3_5_to_3_7_and_roll_back_before_the_cluster_versio
 }
 
 #[test]
-fn a_learner_whose_first_proposal_is_inside_its_snapshot_is_restarted_once() {
-    let bed = Bed::with_boot();
-    let (boot, first) = (bed.boot().client.clone(), bed.learner("cp1"));
-    bed.promote(&boot, &first.member_id());
+fn etcd_3_5_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
+    restarts_a_learner_once(&other_etcd("etcd-3.5"));
+}
+
+#[test]
+fn etcd_3_6_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
+    restarts_a_learner_once(&etcd_bin("etcd"));
+}
+
+#[test]
+fn etcd_3_7_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
+    restarts_a_learner_once(&other_etcd("etcd-3.7"));
+}
+
+fn restarts_a_learner_once(etcd: &Path) {
+    let bed = Bed::new();
+    let mut first = bed.bootstrapped_with("cp1", etcd.to_owned());
+    // The default of etcd 3.5 is ten times as high.
+    first.stop_keeper();
+    first.change_order(|order| order.etcd.snapshot_count = 10_000);
+    first.start_keeper();
     first.wait_ready();
     // etcd keeps 5,000 entries for a member that is behind.
     put_many(&first, 10_100);
     // Whether the proposal reaches the leader before it takes the snapshot is a race.
     let was_restarted = (2..10).any(|number| {
-        let node = bed.learner(&format!("cp{number}"));
+        let node = bed.learner_with(&format!("cp{number}"), etcd, &first.client());
         let keys = bed.etcdctl(&node.client(), &["get", "many-10099", "--consistency=s"]);
         let restarts = node.log().matches("restarting the learner").count();
         assert!(keys["count"] == 1 && restarts <= 1, "{}", node.log());
         assert!(!node.log().contains("InitialCorruptCheck=true"), "{}", node.log());
-        bed.remove(&boot, &node.member_id());
+        bed.remove(&first.client(), &node.member_id());
         restarts == 1
     });
     assert!(was_restarted && !first.log().contains("restarting the learner"));

@@ -200,11 +200,7 @@ impl Bed {
         let through = first.client();
         let mut nodes = vec![first];
         for number in 2..=count {
-            let mut node = self.node(&format!("cp{number}"));
-            node.etcd = etcd.to_owned();
-            node.write_order();
-            node.start_keeper();
-            node.join(self, &through);
+            let node = self.learner_with(&format!("cp{number}"), etcd, &through);
             self.promote(&through, &node.member_id());
             node.wait_ready();
             nodes.push(node);
@@ -239,10 +235,16 @@ impl Bed {
 
     /// A node that has joined as a learner, so that boot etcd alone is the quorum.
     pub fn learner(&self, name: &str) -> Node {
+        self.learner_with(name, &etcd_bin("etcd"), &self.boot().client)
+    }
+
+    /// A learner with this etcd, which has joined through the member at this URL.
+    pub fn learner_with(&self, name: &str, etcd: &Path, through: &str) -> Node {
         let mut node = self.node(name);
+        node.etcd = etcd.to_owned();
         node.write_order();
         node.start_keeper();
-        node.join(self, &self.boot().client.clone());
+        node.join(self, through);
         node
     }
 }
