@@ -304,6 +304,10 @@ fn restore_waits_until_the_restored_data_drops_its_object(admin: &User) {
         1,
         &["nothing was changed", "the latest backup of now (revision 4711", "--may-lose-writes"],
     );
+    let restore = ["restore", "now", "--may-lose-writes"];
+    admin.expect(&[&restore[..], &["--to", "5m"]].concat(), 1, &["now is not continuous"]);
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/test-key.txt");
+    admin.expect(&[&restore[..], &["--identity", key]].concat(), 1, &["no agent can receive"]);
     let other = json!({
         "name": "other",
         "uid": "u",
