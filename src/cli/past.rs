@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_backup::history::{
-    Answer, Catalog, Moment, Question, Staged, TimeZone, despite_merges,
+    Answer, Catalog, Moment, Question, RECORDING_DELAY, Staged, TimeZone, despite_merges,
 };
 use etcd_operator_backup::{DiskReserve, Identities, Store};
 use etcd_operator_client::clock;
@@ -24,8 +24,6 @@ const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1"
 "#;
 /// What an API server and an etcd need for a small cluster.
 const LEAST_MEMORY: u64 = 768 << 20;
-/// A change is stored within this time.
-const RECORDING_DELAY: Duration = Duration::from_secs(10);
 
 /// What the plugin asks for. It has no secret, because it is part of the pod.
 #[derive(Deserialize, Serialize)]

@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_api::member::{RemoteBackup, RemoteChain, RestoreRequest};
-use etcd_operator_backup::history::{self, Catalog, Moment, Staged, TimeZone};
+use etcd_operator_backup::history::{self, Catalog, Moment, RECORDING_DELAY, Staged, TimeZone};
 use etcd_operator_backup::{
     self as backup, DiskReserve, Expected, Identities, SpaceCheck as _, Store,
 };
@@ -19,8 +19,6 @@ const DOWNLOAD_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Space is needed for the unpacked snapshot, and for the data directory that is built from it.
 const COPIES: u64 = 2;
-/// A change is stored within this time.
-const RECORDING_DELAY: Duration = Duration::from_secs(10);
 
 /// A backup that has not been unpacked yet.
 pub(super) struct PackedBackup {

@@ -23,7 +23,7 @@ pub use fold::FoldError;
 pub use jiff::tz::TimeZone;
 pub use moment::{Moment, local_zone};
 pub use past::{Answer, Change, Keys, Question};
-pub use record::{Connect, Notice, Recorder};
+pub use record::{Connect, Notice, RECORDING_DELAY, Recorder};
 pub(crate) use segment::DIRECTORY;
 pub use segment::{Segment, verify};
 pub use state::State;

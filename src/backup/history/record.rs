@@ -27,7 +27,8 @@ use crate::space::SpaceCheck;
 use crate::store::Store;
 use crate::take::Request;
 
-/// With the lookups and the upload, a revision is stored within ten seconds.
+/// A revision is stored within this time, which includes the lookups and the upload.
+pub const RECORDING_DELAY: Duration = Duration::from_secs(10);
 const SEGMENT_INTERVAL: Duration = Duration::from_secs(5);
 const SEGMENT_BYTES: usize = 4 << 20;
 /// The number of segments that may wait for the store.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::{Recording, Run, StorageType};
+use etcd_operator_backup::history::RECORDING_DELAY;
 use etcd_operator_client::clock;
 use etcd_operator_plan::backup::{drill, run, schedule};
 use etcd_operator_types::Timestamp;
@@ -21,8 +22,6 @@ use crate::uploads::UploadState;
 pub(super) const RESYNC: Duration = Duration::from_secs(300);
 const AFTER_WRITE: Duration = Duration::from_millis(50);
 const WHILE_UPLOADING: Duration = Duration::from_secs(2);
-/// A continuous backup stores a change within this time.
-const RECORDING_DELAY: Duration = Duration::from_secs(10);
 const WHILE_DRILLING: Duration = Duration::from_secs(5);
 /// The cluster is unknown, or the node has too many requests.
 const WHILE_BLOCKED: Duration = Duration::from_secs(10);

@@ -21,7 +21,7 @@ fn set_encryption(fixture: &Fixture, encryption: &serde_json::Value) -> Option<S
     fixture.bed.kubectl(&args).err().map(|error| error.to_string())
 }
 
-/// Encrypts the backups, and waits until `default` has started anew.
+/// Encrypts the backups, and waits until `default` has started a new chain.
 fn encrypt(fixture: &Fixture) {
     let both = json!({"recipients": [RECIPIENT, OTHER_RECIPIENT]});
     assert_eq!(set_encryption(fixture, &both), None);

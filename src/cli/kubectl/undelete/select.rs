@@ -90,7 +90,7 @@ pub(super) async fn at(
         let selection = Selection { namespace, only_metadata: false, ..selection };
         objects.extend(resource.list(&past.client, selection, keep).await.map_err(failed)?);
     }
-    // What belongs only to objects that are created anew is created anew too.
+    // If controllers will recreate all owners of an object, they will recreate the object too.
     loop {
         let kept = BTreeSet::from_iter(objects.iter().map(|it| it.uid().to_owned()));
         let is_skipped = |uid: &str| uids.contains(uid) && !kept.contains(uid);
