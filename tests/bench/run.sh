@@ -19,6 +19,13 @@ fresh() {
     "$bed" down > /dev/null 2>&1 || true
     "$bed" thaw "${frozen:-bench}" > "$log/thaw" 2>&1 || { cat "$log/thaw" >&2; exit 1; }
     export KUBECONFIG=$PWD/target/bed/admin.kubeconfig
+    # The pods' status may date from before the freeze, but a renewal of the Lease cannot.
+    local thawed limit=$((SECONDS + 180))
+    thawed=$(date -u +%FT%T.%6NZ)
+    until [[ $(target/bed/bin/kubectl -n kube-system get lease etcd-operator -o 'jsonpath={.spec.renewTime}') > $thawed ]]; do
+        [ "$SECONDS" -lt "$limit" ] || { echo "no controller has renewed the Lease within 180 s" >&2; exit 1; }
+        sleep 0.5
+    done
     for what in daemonset/etcd-operator-agent deployment/etcd-operator-controller; do
         target/bed/bin/kubectl -n kube-system rollout status --timeout=180s "$what" > /dev/null
     done
@@ -64,7 +71,7 @@ done
 controller=$(rss controller) agent=$(rss agent) keeper=$(rss keeper)
 a=$(median "$log/operator.ms") b=$(median "$log/by-hand-waiting.ms") c=$(median "$log/by-hand.ms")
 jq -n --argjson o "$a" --argjson w "$b" --argjson h "$c" --argjson rc "$controller" --argjson ra "$agent" --argjson rk "$keeper" \
-    '{operatorMs: $o, byHandWaitingMs: $w, byHandMs: $h, ratioToByHandWaiting: ($o / $w), rssKiB: {controller: $rc, agent: $ra, keeper: $rk}}' | tee target/bed/bench.json
+    '{operatorMs: $o, byHandWaitingMs: $w, byHandMs: $h, ratioToByHandWaiting: ($o / $w), ratioToByHand: ($o / $h), rssKiB: {controller: $rc, agent: $ra, keeper: $rk}}' | tee target/bed/bench.json
 printf '\n%-36s %8s ms\n' "the operator" "$a" "the operator, --max-learners=1" "$(median "$log/one-learner.ms")" \
     "the operator without a relay" "$(median "$log/direct.ms")" "by hand, waiting for clients" "$b" "by hand, not waiting" "$c"
-printf 'ratio to by hand, waiting: %s\n' "$(jq '.ratioToByHandWaiting * 100 | round / 100' target/bed/bench.json)"
+jq -r '"ratio to by hand: \(.ratioToByHand * 100 | round / 100), and with its wait \(.ratioToByHandWaiting * 100 | round / 100)"' target/bed/bench.json
