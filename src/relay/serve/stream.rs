@@ -15,7 +15,9 @@ use crate::upstream::link::{Failure, Incoming};
 use crate::wire::frame::{self, Boundaries};
 
 /// The bytes of all requests that the relay holds. Beyond it, bodies are not read.
-const REQUEST_BUDGET: usize = 64 << 20;
+const REQUEST_BUDGET: usize = 32 << 20;
+/// A request that is larger than the budget takes all of it.
+const MAX_REQUEST: usize = 64 << 20;
 /// About what a call needs beside its request.
 const CALL_OVERHEAD: usize = 8 << 10;
 /// The calls that may wait for the budget. Each may have 64 KiB in h2's buffers.
@@ -100,9 +102,9 @@ impl Requests {
     async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
         let too_large =
             || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
-        let count = size.saturating_add(CALL_OVERHEAD);
+        let count = size.saturating_add(CALL_OVERHEAD).min(REQUEST_BUDGET);
         let count =
-            u32::try_from(count).ok().filter(|_| count <= REQUEST_BUDGET).ok_or_else(too_large)?;
+            u32::try_from(count).ok().filter(|_| size <= MAX_REQUEST).ok_or_else(too_large)?;
         let bytes = || Arc::clone(&self.budget.bytes);
         let permit = match bytes().try_acquire_many_owned(count) {
             Ok(permit) => permit,
@@ -115,7 +117,12 @@ impl Requests {
                 bytes().acquire_many_owned(count).await.map_err(|_| too_large())?
             }
         };
-        self.buffer.reserve(size.saturating_sub(self.buffer.len()));
+        if self.buffer.capacity() < size {
+            // `reserve` would double the buffer, which the budget does not count.
+            let mut whole = BytesMut::with_capacity(size);
+            whole.extend_from_slice(&self.buffer);
+            self.buffer = whole;
+        }
         Ok(permit)
     }
 }

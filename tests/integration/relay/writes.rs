@@ -179,6 +179,8 @@ async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
     for (error, text) in [
         (etcd.txn(leased("/other", lease + 1)).await.unwrap_err(), "requested lease not found"),
         (etcd.txn(create("/large", vec![0; 20_000])).await.unwrap_err(), "request is too large"),
+        // It exceeds the relay's budget, and still reaches etcd.
+        (etcd.txn(create("/huge", vec![0; 40 << 20])).await.unwrap_err(), "larger than max"),
         (etcd.compact(1000, None).await.unwrap_err(), "future revision"),
         (etcd.defragment().await.unwrap_err(), "connect to a member"),
     ] {
@@ -272,6 +274,6 @@ async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_
     let applied = writes.join_all().await.into_iter().flatten().filter(|it| it.succeeded()).count();
     let count = etcd_client::GetOptions::new().with_prefix().with_count_only();
     assert_eq!(etcd.get("/o/", Some(count)).await.unwrap().count(), applied as i64);
-    assert!(applied > 6000, "{applied}");
+    assert!(applied > 3000, "{applied}");
     assert_eq!(relay.metric(r#"bare_writes_total{reason="no_slot"}"#), 0.0);
 }
