@@ -86,7 +86,7 @@ crash-points: packages ## The simulated controller and agents crash at every one
 power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
 	@tests/suites.sh power-cuts
 
-bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, recovery, fifty_clusters or many_nodes
+bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
