@@ -59,8 +59,10 @@ fn is_lost(metrics: &str) -> bool {
                 let value = metrics.lines().find_map(|line| line.strip_prefix(&start));
                 value.and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0)
             });
-    // etcd 3.5 does not set the gauge from a snapshot.
-    let has_no_vote = is_learner > 0.0 || has_had_no_request(metrics);
+    // etcd 3.5 does not set the gauge from a snapshot. Its counters cover all listeners, unlike
+    // those of 3.6.0 to 3.6.5.
+    let is_3_5 = metrics.contains(r#"etcd_server_version{server_version="3.5."#);
+    let has_no_vote = is_learner > 0.0 || (is_3_5 && has_had_no_request(metrics));
     has_no_vote && pending > 0.0 && applied > 0.0 && committed - applied < IN_FLIGHT
 }
 
@@ -94,15 +96,16 @@ mod tests {
     }
 
     #[test]
-    fn without_the_gauge_only_a_member_that_has_had_no_request_is_restarted() {
-        let lost = |requests: u8| {
+    fn without_the_gauge_only_a_member_of_3_5_that_has_had_no_request_is_restarted() {
+        let lost = |version: &str, requests: u8| {
             is_lost(&format!(
                 "etcd_server_is_learner 0\netcd_server_proposals_pending 1\n\
+                 etcd_server_version{{server_version=\"{version}\"}} 1\n\
                  etcd_server_proposals_applied_total 9\netcd_server_proposals_committed_total 9\n\
                  grpc_server_started_total{{grpc_method=\"Alarm\"}} 0\n\
                  grpc_server_started_total{{grpc_method=\"Status\"}} {requests}\n"
             ))
         };
-        assert!(lost(0) && !lost(1) && !lost(10));
+        assert!(lost("3.5.21", 0) && !lost("3.5.21", 10) && !lost("3.6.4", 0));
     }
 }
