@@ -16,8 +16,6 @@ use crate::wire::frame::{self, Boundaries};
 
 /// The bytes of all requests that the relay holds. Beyond it, bodies are not read.
 const REQUEST_BUDGET: usize = 32 << 20;
-/// A request that is larger than the budget takes all of it.
-const MAX_REQUEST: usize = 64 << 20;
 /// About what a call needs beside its request.
 const CALL_OVERHEAD: usize = 8 << 10;
 /// The calls that may wait for the budget. Each may have 64 KiB in h2's buffers.
@@ -58,7 +56,8 @@ pub(super) struct Requests {
     body: RecvStream,
     buffer: BytesMut,
     budget: Arc<Budget>,
-    /// A watch is never rejected, because its client would list again.
+    /// A watch's requests are passed on at once, so they need no budget. If they waited for it,
+    /// each event would cost them their place in the queue.
     is_watch: bool,
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -102,15 +101,16 @@ impl Requests {
     async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
         let too_large =
             || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
-        let count = size.saturating_add(CALL_OVERHEAD).min(REQUEST_BUDGET);
+        let count = size.saturating_add(CALL_OVERHEAD);
         let count =
-            u32::try_from(count).ok().filter(|_| size <= MAX_REQUEST).ok_or_else(too_large)?;
+            u32::try_from(count).ok().filter(|_| count <= REQUEST_BUDGET).ok_or_else(too_large)?;
+        let count = if self.is_watch { 0 } else { count };
         let bytes = || Arc::clone(&self.budget.bytes);
         let permit = match bytes().try_acquire_many_owned(count) {
             Ok(permit) => permit,
             Err(_) => {
                 let place = self.budget.waiting.try_acquire();
-                if place.is_err() && !self.is_watch {
+                if place.is_err() {
                     // This is etcd's own answer to an overload.
                     return Err(Status::resource_exhausted("etcdserver: too many requests"));
                 }
@@ -222,4 +222,29 @@ fn head() -> http::Response<()> {
         .headers_mut()
         .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_watch_is_read_while_the_budget_and_its_queue_are_full() {
+        let budget =
+            Arc::new(Budget { bytes: Arc::new(Semaphore::new(0)), waiting: Semaphore::new(0) });
+        for is_watch in [true, false] {
+            let (near, far) = tokio::io::duplex(4096);
+            let (mut client, driver) = h2::client::handshake(near).await.unwrap();
+            tokio::spawn(driver);
+            let request = http::Request::post("https://relay/").body(()).unwrap();
+            let (_response, mut body) = client.send_request(request, false).unwrap();
+            body.send_data(frame::encode(&()), true).unwrap();
+            let mut server = h2::server::handshake(far).await.unwrap();
+            let (request, _respond) = server.accept().await.unwrap().unwrap();
+            tokio::spawn(async move { server.accept().await });
+            let mut requests = Requests::new(request.into_body(), Arc::clone(&budget), is_watch);
+            let read = tokio::time::timeout(std::time::Duration::from_secs(10), requests.next());
+            assert_eq!(read.await.unwrap().is_ok(), is_watch);
+        }
+    }
 }

@@ -179,8 +179,7 @@ async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
     for (error, text) in [
         (etcd.txn(leased("/other", lease + 1)).await.unwrap_err(), "requested lease not found"),
         (etcd.txn(create("/large", vec![0; 20_000])).await.unwrap_err(), "request is too large"),
-        // It exceeds the relay's budget, and still reaches etcd.
-        (etcd.txn(create("/huge", vec![0; 40 << 20])).await.unwrap_err(), "larger than max"),
+        (etcd.txn(create("/huge", vec![0; 40 << 20])).await.unwrap_err(), "relay: a request of"),
         (etcd.compact(1000, None).await.unwrap_err(), "future revision"),
         (etcd.defragment().await.unwrap_err(), "connect to a member"),
     ] {
