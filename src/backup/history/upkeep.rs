@@ -84,7 +84,7 @@ impl Recorder<'_> {
         // A store that refuses deletions is still recorded into.
         let pruned = self.prune(&mut own, room, now).await;
         self.state.listed(announced, &own, is_due);
-        self.merge(&own, tag, now).await.and(pruned)
+        pruned.and(self.merge(&own, tag, now).await)
     }
 
     /// What this recorder and its predecessors have stored. A bucket may be shared with a cluster of
