@@ -65,7 +65,13 @@ fn restart_the_only_member(fixture: &Fixture) {
     let node = fixture.bed.options().node("cp1").unwrap();
     for signal in [Signal::Terminate, Signal::Kill] {
         let report = fixture.under_workload(None, RATE, || {
+            let processes = || faults::find(&node, Process::Etcd).unwrap();
+            let before = processes();
             faults::signal(&node, Process::Etcd, signal).unwrap();
+            // After SIGTERM, etcd may go on serving for 7 s.
+            fixture.until("another etcd runs", LIMIT, || {
+                processes().iter().any(|pid| !before.contains(pid))
+            });
             fixture.bed.wait_api().unwrap();
         });
         assert_unnoticed(&format!("the only member restarts ({signal:?})"), &report);
