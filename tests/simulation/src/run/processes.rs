@@ -90,8 +90,15 @@ impl Simulation<'_> {
                 ))
             }
         };
+        // An upgrade and a power cut may both restart a pod, of which only one may run.
+        self.dead.retain(|(dead, _)| *dead != who);
         let observed_calls = match self.processes.iter().position(|p| p.who == who) {
-            Some(old) => self.processes.remove(old).observed_calls,
+            Some(old) => {
+                let old = self.processes.remove(old);
+                old.calls.kill();
+                old.task.abort();
+                old.observed_calls
+            }
             None => calls.clone(),
         };
         self.processes.push(Process { who, calls, task, observed_calls });
@@ -148,7 +155,6 @@ impl Simulation<'_> {
         let ready: Vec<Who> =
             self.dead.iter().filter(|(_, at)| now >= *at).map(|(who, _)| *who).collect();
         for who in ready {
-            self.dead.retain(|(w, _)| *w != who);
             self.start(who, None);
         }
     }
