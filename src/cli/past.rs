@@ -64,7 +64,7 @@ type Result<T> = std::result::Result<T, Box<dyn Error>>;
 pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
     let request: Request = serde_json::from_str(request)
         .map_err(|error| format!("the plugin and the operator have different versions: {error}"))?;
-    check_memory()?;
+    check_memory(&std::fs::read_to_string("/proc/meminfo")?)?;
     let (dir, paths) = (&request.dir, agent.paths(&request.cluster));
     let database = dir.join("etcd/member/snap/db");
     std::fs::create_dir_all(dir.join("etcd/member/snap"))?;
@@ -115,9 +115,8 @@ async fn receive_keys(file: Option<&Path>) -> Result<Identities> {
 }
 
 /// The scheduler's view says little, because the control plane's pods request almost no memory.
-fn check_memory() -> Result<()> {
-    let info = std::fs::read_to_string("/proc/meminfo")?;
-    let line = info.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+fn check_memory(meminfo: &str) -> Result<()> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let available = line.and_then(|it| it.trim_end_matches("kB").trim().parse::<u64>().ok());
     match available.map(|kib| kib << 10).filter(|bytes| *bytes < LEAST_MEMORY) {
         Some(bytes) => {
@@ -160,4 +159,18 @@ async fn stage(
     .await?;
     let revision = staged.revision();
     Ok((staged, if is_search { question } else { Question::At(Moment::Revision(revision)) }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_little_available_memory_is_refused() {
+        let check = |kib: u64| {
+            check_memory(&format!("MemFree:           1024 kB\nMemAvailable:  {kib:>8} kB\n"))
+        };
+        assert!(check(LEAST_MEMORY >> 10).is_ok());
+        assert!(check(100 << 10).unwrap_err().to_string().contains("has 100 MiB"));
+    }
 }
