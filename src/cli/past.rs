@@ -121,8 +121,11 @@ fn check_memory(meminfo: &str) -> Result<()> {
     match available.map(|kib| kib << 10).filter(|bytes| *bytes < LEAST_MEMORY) {
         Some(bytes) => {
             let (has, needs) = (bytes >> 20, LEAST_MEMORY >> 20);
-            Err(format!("the node has {has} MiB of memory available, and {needs} MiB are needed")
-                .into())
+            Err(format!(
+                "the node has {has} MiB of memory available, and {needs} MiB are needed; free \
+                 memory on it, and try again"
+            )
+            .into())
         }
         None => Ok(()),
     }

@@ -59,8 +59,8 @@ fn is_lost(metrics: &str) -> bool {
                 let value = metrics.lines().find_map(|line| line.strip_prefix(&start));
                 value.and_then(|value| value.parse::<f64>().ok()).unwrap_or(0.0)
             });
-    // etcd 3.5 does not set the gauge from a snapshot. Its counters cover all listeners, unlike
-    // those of 3.6.0 to 3.6.5.
+    // etcd 3.5 does not set `is_learner` from a snapshot, so its request counters are used instead.
+    // Those of 3.6.0 to 3.6.5 miss some listeners, and could make a voter look like a learner.
     let is_3_5 = metrics.contains(r#"etcd_server_version{server_version="3.5."#);
     let has_no_vote = is_learner > 0.0 || (is_3_5 && has_had_no_request(metrics));
     has_no_vote && pending > 0.0 && applied > 0.0 && committed - applied < IN_FLIGHT

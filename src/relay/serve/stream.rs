@@ -56,8 +56,8 @@ pub(super) struct Requests {
     body: RecvStream,
     buffer: BytesMut,
     budget: Arc<Budget>,
-    /// A watch's requests are passed on at once, so they need no budget. If they waited for it,
-    /// each event would cost them their place in the queue.
+    /// A watch's requests are forwarded at once, so they need no budget. They must not wait for it:
+    /// each event cancels `next`, which would then start again at the end of the queue.
     is_watch: bool,
     permit: Option<OwnedSemaphorePermit>,
 }
@@ -99,8 +99,13 @@ impl Requests {
     }
 
     async fn reserve(&mut self, size: usize) -> Result<OwnedSemaphorePermit, Status> {
-        let too_large =
-            || Status::resource_exhausted(format!("relay: a request of {size} bytes is too large"));
+        let too_large = || {
+            Status::resource_exhausted(format!(
+                "relay: a request of {size} bytes is too large; split it into requests of less \
+                 than {} MiB",
+                REQUEST_BUDGET >> 20
+            ))
+        };
         let count = size.saturating_add(CALL_OVERHEAD);
         let count =
             u32::try_from(count).ok().filter(|_| count <= REQUEST_BUDGET).ok_or_else(too_large)?;
@@ -118,7 +123,7 @@ impl Requests {
             }
         };
         if self.buffer.capacity() < size {
-            // `reserve` would double the buffer, which the budget does not count.
+            // `BytesMut::reserve` would double the buffer, which the budget does not count.
             let mut whole = BytesMut::with_capacity(size);
             whole.extend_from_slice(&self.buffer);
             self.buffer = whole;
