@@ -19,6 +19,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How often a status is sent again while the CRD lacks some of its fields. Nothing else shows that
 /// the CRD was updated.
 const SCHEMA_RECHECK: Duration = Duration::from_secs(15);
+/// The pause after replacing another writer's status. Two agents on one node would otherwise
+/// overwrite each other as fast as the API allows, and fill etcd with revisions.
+const CONFLICT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Writes each new status that differs from the object's. Returns when the worker stops.
 pub(crate) async fn write(
@@ -39,6 +42,14 @@ pub(crate) async fn write(
         {
             match apply(&api, &member, &status, &mut undeclared).await {
                 Ok(response) => {
+                    if last.is_some_and(|(_, own)| is_overwritten(&own, &member)) {
+                        tracing::warn!(
+                            member = %member.name_any(),
+                            "another client has changed the status; if this repeats, check that \
+                             only one agent runs on this node"
+                        );
+                        clock::sleep(CONFLICT_PAUSE).await;
+                    }
                     last = Some((status, response));
                     backoff = MIN_BACKOFF;
                 }
@@ -95,6 +106,11 @@ fn differs(
     !last.is_some_and(|(sent, response)| {
         sent == status && response.uid() == newest.uid() && response.status == newest.status
     })
+}
+
+/// Whether `member` has a status that was written after the one in `own`.
+fn is_overwritten(own: &EtcdMember, member: &EtcdMember) -> bool {
+    own.uid() == member.uid() && version(member) > version(own) && member.status != own.status
 }
 
 fn version(member: &EtcdMember) -> u64 {
@@ -227,6 +243,13 @@ mod tests {
         assert!(!differs(&status("b"), &object("5", "a"), Some(&(status("b"), object("6", "b")))));
         // Another client changed it after our write.
         assert!(differs(&status("b"), &object("7", "x"), Some(&(status("b"), object("6", "b")))));
+    }
+
+    #[test]
+    fn a_lagging_watch_or_a_new_spec_is_not_taken_for_another_writer() {
+        assert!(!is_overwritten(&object("6", "b"), &object("5", "a")));
+        assert!(!is_overwritten(&object("6", "b"), &object("7", "b")));
+        assert!(is_overwritten(&object("6", "b"), &object("7", "x")));
     }
 
     #[test]

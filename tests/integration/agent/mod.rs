@@ -13,7 +13,9 @@ use std::time::Duration;
 use etcd_operator_api::member::{
     EtcdMember, EtcdMemberSpec, OrderSpec, PreflightSpec, Role, RunSpec, Seat,
 };
+use futures::StreamExt as _;
 use harness::{Bed, CLUSTER, NODE, eventually};
+use kube::api::WatchParams;
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -137,6 +139,24 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
     );
 
     ignores_other_nodes_and_rejects_invalid_specs(&bed).await;
+    a_second_agent_causes_no_flood_of_writes(&bed).await;
+}
+
+/// Each agent reports a key of its own, so each finds the other's status wrong.
+async fn a_second_agent_causes_no_flood_of_writes(bed: &Bed) {
+    let key = |member: &EtcdMember| member.status.as_ref().unwrap().agent_recipient.clone();
+    let before = bed.members().get(MEMBER).await.unwrap();
+    let params = WatchParams::default().fields(&format!("metadata.name={MEMBER}"));
+    let version = before.metadata.resource_version.as_ref().unwrap();
+    let mut changes = bed.members().watch(&params, version).await.unwrap().boxed();
+
+    let second = bed.agent();
+    changes.next().await.unwrap().unwrap();
+    let writes = changes.take_until(tokio::time::sleep(Duration::from_secs(3))).count().await;
+    assert!(writes < 20, "{writes} writes");
+
+    drop(second);
+    bed.wait(MEMBER, "the first agent's status", SOON, |member| key(member) == key(&before)).await;
 }
 
 /// Creates the member, and checks that only the preflight check of an occupied port fails.
