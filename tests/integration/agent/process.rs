@@ -4,6 +4,8 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use crate::keeper::common::kill;
+
 /// Kills its process when dropped.
 pub struct Process {
     pub child: Child,
@@ -27,8 +29,7 @@ impl Process {
     }
 
     pub fn signal(&self, signal: rustix::process::Signal) {
-        let pid = rustix::process::Pid::from_raw(i32::try_from(self.child.id()).unwrap()).unwrap();
-        rustix::process::kill_process(pid, signal).unwrap();
+        assert!(kill(self.child.id(), signal), "{} has exited", self.name);
     }
 
     pub fn running(&mut self) -> bool {

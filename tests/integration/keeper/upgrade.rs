@@ -366,7 +366,9 @@ fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
     let state = node.wait_state("its refusal", |state| {
         let is_refused = step(state) == Some(UpgradeStep::Refused);
         let etcd = state.etcd_pid.filter(|pid| !is_refused && is_etcd(*pid, &node.paths.data));
-        etcd.inspect(|pid| kill(*pid, Signal::KILL));
+        if let Some(pid) = etcd {
+            kill(pid, Signal::KILL);
+        }
         is_refused
     });
     assert!(message(&state).contains("during its probation"), "{}", message(&state));

@@ -3,10 +3,10 @@
 use std::net::TcpStream;
 
 use etcd_operator_node::host::raise_open_files_limit;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use super::harness::{Relay, api_server, client, cluster, create, watching};
-use crate::keeper::common::Bed;
+use crate::keeper::common::{Bed, kill};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_relay_takes_more_connections_than_the_soft_limit_that_it_was_started_with() {
@@ -37,11 +37,11 @@ async fn at_its_hard_limit_a_relay_refuses_new_clients_and_still_dials_the_membe
     relay.until("it has no member", |relay| relay.status().home.is_none());
 
     // The worker is paused, so that it finds the whole crowd in its backlog at once.
-    let worker = Pid::from_raw(relay.workers()[0].try_into().unwrap()).unwrap();
-    kill_process(worker, Signal::STOP).unwrap();
+    let worker = relay.workers()[0];
+    assert!(kill(worker, Signal::STOP));
     let _crowd: Vec<_> =
         (0..300).map(|_| TcpStream::connect(("127.0.0.1", relay.port)).unwrap()).collect();
-    kill_process(worker, Signal::CONT).unwrap();
+    assert!(kill(worker, Signal::CONT));
     relay.until("it says why", |relay| relay.status().refused.contains("200 open files"));
     members[0].start();
     assert!(etcd.txn(create("/after", "x")).await.unwrap().succeeded());

@@ -236,7 +236,9 @@ impl Relay {
         if let Some(mut supervisor) = self.supervisor.take() {
             let _ = (supervisor.kill(), supervisor.wait());
         }
-        workers.into_iter().for_each(|pid| kill(pid, Signal::KILL));
+        for pid in workers {
+            kill(pid, Signal::KILL);
+        }
     }
 
     pub fn workers(&self) -> Vec<u32> {

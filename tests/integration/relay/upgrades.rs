@@ -72,7 +72,9 @@ fn the_metrics_of_an_earlier_release_tell_that_there_is_an_api_server() {
     let earlier = wait_for("the status port", String::new, || {
         let bound = TcpListener::bind(("127.0.0.1", relay.port + 1)).ok();
         bound.or_else(|| {
-            relay.workers().into_iter().for_each(|pid| kill(pid, Signal::KILL));
+            for pid in relay.workers() {
+                kill(pid, Signal::KILL);
+            }
             None
         })
     });

@@ -6,6 +6,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use etcd_operator_witness::{Invariant, Options, Running, Verdict, Witness, sleep};
+use rustix::process::Signal;
+
+use crate::keeper::common::kill;
 
 /// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
@@ -41,11 +44,9 @@ impl Loopback {
     }
 
     /// Sends a signal to one of the two processes.
-    fn signal(&self, process: &str, signal: &str) {
+    fn signal(&self, process: &str, signal: Signal) {
         let pid = std::fs::read_to_string(self.path(&format!("{process}.pid"))).unwrap();
-        let status =
-            Command::new("kill").arg(format!("-{signal}")).arg(pid.trim()).status().unwrap();
-        assert!(status.success(), "kill -{signal} {process}");
+        assert!(kill(pid.trim().parse().unwrap(), signal), "{process} has exited");
     }
 }
 
@@ -93,7 +94,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
     sleep_seconds(3).await;
-    loopback.signal("etcd", "STOP");
+    loopback.signal("etcd", Signal::STOP);
     // On a busy machine, the API server keeps acknowledging committed writes for a while.
     loop {
         let acknowledged = journal_lines(&loopback);
@@ -102,7 +103,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
             break;
         }
     }
-    loopback.signal("etcd", "CONT");
+    loopback.signal("etcd", Signal::CONT);
     sleep_seconds(3).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.writes.longest_gap_ms > 2_500.0, "{verdict}");
@@ -120,13 +121,13 @@ async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     // data.
     let data = loopback.path("data");
     let old = loopback.path("old");
-    loopback.signal("etcd", "STOP");
+    loopback.signal("etcd", Signal::STOP);
     let copied = Command::new("cp").arg("-a").arg(&data).arg(&old).status().unwrap();
-    loopback.signal("etcd", "CONT");
+    loopback.signal("etcd", Signal::CONT);
     assert!(copied.success());
     sleep_seconds(4).await;
-    loopback.signal("etcd", "KILL");
-    loopback.signal("kube-apiserver", "KILL");
+    loopback.signal("etcd", Signal::KILL);
+    loopback.signal("kube-apiserver", Signal::KILL);
     std::fs::rename(&data, loopback.path("new")).unwrap();
     std::fs::rename(&old, &data).unwrap();
     loopback.script("again");

@@ -6,14 +6,32 @@ use std::process::Command;
 
 use rustix::process::{Pid, Signal, kill_process};
 
+use super::wait_for;
+
 /// A port that nothing listens on.
 pub fn port() -> u16 {
     crate::ports::reserve(1)
 }
 
-pub fn kill(pid: u32, signal: Signal) {
-    let pid = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-    let _ = kill_process(pid, signal);
+/// Sends a signal, and returns whether the process exists. After SIGSTOP it waits until the process
+/// has stopped: the other threads keep running until the one that got the signal is scheduled.
+pub fn kill(pid: u32, signal: Signal) -> bool {
+    let process = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
+    let exists = kill_process(process, signal).is_ok();
+    if signal == Signal::STOP {
+        wait_for("the process to stop", || format!("PID {pid}"), || is_stopped(pid).then_some(()));
+    }
+    exists
+}
+
+/// Whether each thread of a process is stopped or has exited.
+fn is_stopped(pid: u32) -> bool {
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return true };
+    threads.flatten().all(|thread| {
+        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
+        let state = status.lines().find_map(|line| line.strip_prefix("State:\t"));
+        state.is_none_or(|state| state.starts_with(['T', 't', 'Z', 'X']))
+    })
 }
 
 /// The PIDs of a process's children.
