@@ -18,12 +18,13 @@ export BED_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/etcd-operator-bed
 export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
 
 BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
+RELEASE_BIN = $(BUILT)/../release/etcd-operator
 export BED = $(BUILT)/bed
 ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -34,6 +35,9 @@ packages:
 
 build: packages
 	@cargo build --locked --workspace --bin etcd-operator --bin bed --bin witness
+
+build-release: packages
+	@cargo build --locked --release --bin etcd-operator
 
 demo: ## Installs the package on a real control plane, pivots, and cuts the power of nodes (KEEP=1 leaves the bed up)
 	@tests/demo.sh
@@ -86,25 +90,24 @@ crash-points: packages ## The simulated controller and agents crash at every one
 power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
 	@tests/suites.sh power-cuts
 
-bench: build ## Benchmarks on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, fifty_clusters or many_nodes
+bench: export BED_OPERATOR_BIN = $(RELEASE_BIN)
+bench: build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
-bench-backup: packages ## Backups compared with etcdctl, zstd and etcdutl; GB=4
+bench-backup: build-release ## Backups compared with etcdctl, zstd and etcdutl; GB=4
 	@tests/packages.sh zstd time
 	@tests/bench/backup.sh
 
-bench-history: build ## The cost of a continuous backup, and the restore of a million changes; GB=4
-	@cargo build --locked --release --bin etcd-operator
-	@OPERATOR=$(BUILT)/../release/etcd-operator ETCD_BIN=$$(tests/tools.sh etcd) \
+bench-history: build build-release ## The cost of a continuous backup, and the restore of a million changes; GB=4
+	@OPERATOR=$(RELEASE_BIN) ETCD_BIN=$$(tests/tools.sh etcd) \
 		cargo test --locked --workspace --test integration history::bench -- --ignored --nocapture --test-threads 1
 
 bench-usage: build ## `snapshot usage` and `doctor` on a large database; KEYS=1000000
 	@tests/packages.sh time
 	@OPERATOR=$(BUILT)/etcd-operator tests/bench/usage.sh
 
-bench-relay: packages ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
-	@cargo build --locked --release --bin etcd-operator
-	@RELAY_BIN=$(BUILT)/../release/etcd-operator tests/conformance/run.sh cost
+bench-relay: build-release ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
+	@RELAY_BIN=$(RELEASE_BIN) tests/conformance/run.sh cost
 
 mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
 	@tests/mutants.sh $(FILTER)

@@ -8,8 +8,6 @@ cd "$(dirname "$0")/../.."
 gb=${GB:-4} runs=${RUNS:-3}
 etcd_bin=$(tests/tools.sh etcd)
 kube_bin=$(tests/tools.sh kubernetes)
-echo "building the operator as it is shipped ..."
-cargo build --locked -q --release -p etcd-operator
 operator=${CARGO_TARGET_DIR:-target}/$(rustc --print host-tuple)/release/etcd-operator
 dir=$(mktemp -d)
 # The database, a plain snapshot, one that is restored, and what is compressed.

@@ -76,12 +76,20 @@ pub fn tool(layout: &Layout, arguments: &[&str]) -> Result<PathBuf> {
     Ok(PathBuf::from(out.trim()))
 }
 
+/// The binary that `BED_OPERATOR_BIN` names in place of the operator's development build.
+pub(crate) fn overridden(name: &str) -> Option<PathBuf> {
+    std::env::var_os("BED_OPERATOR_BIN").filter(|_| name == "etcd-operator").map(PathBuf::from)
+}
+
 /// The path of a workspace binary as cargo last built it. Tests do not build: they would wait for
 /// cargo's lock and take CPU from other tests.
 ///
 /// # Errors
 /// If it has not been built.
 pub fn built(name: &str) -> Result<PathBuf> {
+    if let Some(path) = overridden(name) {
+        return path.canonicalize().at(&path);
+    }
     let target = std::env::var_os("CARGO_TARGET_DIR").unwrap_or_else(|| "target".into());
     let profile = format!("{}-unknown-linux-gnu/debug", std::env::consts::ARCH);
     let path = crate::layout::checkout().join(target).join(profile).join(name);

@@ -43,5 +43,5 @@ fn operator(options: &Options) -> Result<PathBuf> {
         .ok()
         .map(|own| own.with_file_name(name))
         .filter(|path| path.is_file());
-    beside.map_or_else(|| binaries::built(name), Ok)
+    binaries::overridden(name).or(beside).map_or_else(|| binaries::built(name), Ok)
 }
