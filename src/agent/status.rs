@@ -42,7 +42,11 @@ pub(crate) async fn write(
         {
             match apply(&api, &member, &status, &mut undeclared).await {
                 Ok(response) => {
-                    if last.is_some_and(|(_, own)| is_overwritten(&own, &member)) {
+                    // A failed write may have been stored, and would look like another client's.
+                    let has_failed_before = backoff > MIN_BACKOFF;
+                    if !has_failed_before
+                        && last.is_some_and(|(_, own)| is_overwritten(&own, &member))
+                    {
                         tracing::warn!(
                             member = %member.name_any(),
                             "another client has changed the status; if this repeats, check that \

@@ -15,7 +15,7 @@ use etcd_operator_api::member::{
 };
 use futures::StreamExt as _;
 use harness::{Bed, CLUSTER, NODE, eventually};
-use kube::api::WatchParams;
+use kube::api::{WatchEvent, WatchParams};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -146,12 +146,14 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
 async fn a_second_agent_causes_no_flood_of_writes(bed: &Bed) {
     let key = |member: &EtcdMember| member.status.as_ref().unwrap().agent_recipient.clone();
     let before = bed.members().get(MEMBER).await.unwrap();
-    let params = WatchParams::default().fields(&format!("metadata.name={MEMBER}"));
+    let params =
+        WatchParams::default().disable_bookmarks().fields(&format!("metadata.name={MEMBER}"));
     let version = before.metadata.resource_version.as_ref().unwrap();
     let mut changes = bed.members().watch(&params, version).await.unwrap().boxed();
 
     let second = bed.agent();
-    changes.next().await.unwrap().unwrap();
+    let first = tokio::time::timeout(SOON, changes.next()).await.unwrap();
+    assert!(matches!(first, Some(Ok(WatchEvent::Modified(_)))), "{first:?}");
     let writes = changes.take_until(tokio::time::sleep(Duration::from_secs(3))).count().await;
     assert!(writes < 20, "{writes} writes");
 
