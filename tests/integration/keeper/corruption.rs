@@ -51,14 +51,7 @@ fn write_to_disk(bed: &Bed, through: &Node, node: &Node) {
 /// reuse the page that holds the value.
 fn overwrite_while_running(node: &Node, old: &str, new: &str) {
     let pid = node.etcd_pid();
-    let is_stopped = |task: &Path| {
-        fs::read_to_string(task.join("stat"))
-            .is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" T")))
-    };
-    common::kill(pid, Signal::STOP);
-    let tasks =
-        || fs::read_dir(format!("/proc/{pid}/task")).unwrap().map(|entry| entry.unwrap().path());
-    wait_for("etcd to stop", || node.log(), || tasks().all(|task| is_stopped(&task)).then_some(()));
+    assert!(common::kill(pid, Signal::STOP));
     overwrite(&db(node), old, new);
     common::kill(pid, Signal::CONT);
 }

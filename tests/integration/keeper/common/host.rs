@@ -13,15 +13,15 @@ pub fn port() -> u16 {
     crate::ports::reserve(1)
 }
 
-/// Sends a signal, and returns whether the process exists. After SIGSTOP it waits until the process
+/// Sends a signal, and returns whether it was sent. After SIGSTOP it waits until the process
 /// has stopped: the other threads keep running until the one that got the signal is scheduled.
 pub fn kill(pid: u32, signal: Signal) -> bool {
     let process = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-    let exists = kill_process(process, signal).is_ok();
+    let is_sent = kill_process(process, signal).is_ok();
     if signal == Signal::STOP {
         wait_for("the process to stop", || format!("PID {pid}"), || is_stopped(pid).then_some(()));
     }
-    exists
+    is_sent
 }
 
 /// Whether each thread of a process is stopped or has exited.
