@@ -18,7 +18,7 @@ export BED_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/etcd-operator-bed
 export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
 
 BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
-RELEASE_BIN = $(BUILT)/../release/etcd-operator
+RELEASE_BIN = $(dir $(BUILT))release/etcd-operator
 export BED = $(BUILT)/bed
 ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
@@ -90,7 +90,7 @@ crash-points: packages ## The simulated controller and agents crash at every one
 power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
 	@tests/suites.sh power-cuts
 
-bench: export BED_OPERATOR_BIN = $(RELEASE_BIN)
+bench: export BED_OPERATOR_BIN ?= $(RELEASE_BIN)
 bench: build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
