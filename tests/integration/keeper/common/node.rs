@@ -200,7 +200,7 @@ impl Node {
         answer.split(' ').nth(1)?.parse().ok()
     }
 
-    /// Adds this node as a learner, orders it to run, and waits until the member list has its name.
+    /// Adds this node as a learner, orders it to run, and waits until it is listed and serves.
     pub fn join(&mut self, bed: &Bed, through: &str) {
         self.wait_state("its state, before it is added", |s| s.etcd_version.is_some());
         let id = bed.add_learner(through, &self.order.etcd.peer_url);
@@ -224,6 +224,9 @@ impl Node {
                     .map(|_| ())
             },
         );
+        // The controller also waits for this before a promotion. Until then the keeper may restart
+        // the learner.
+        bed.etcdctl(&self.client(), &["endpoint", "status"]);
     }
 
     pub fn member_id(&self) -> String {
