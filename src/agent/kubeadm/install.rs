@@ -160,19 +160,14 @@ impl Node<'_> {
             && Manifest::read(&manifest_path(args)).is_ok_and(|it| it.is_some_and(is_new))
     }
 
-    pub(super) fn remove_pods(&self) -> Result<(), Problem> {
-        manifest::remove(&self.agent.args, self.cluster())?;
-        files::remove(&Relay::new(&self.agent.args, self.cluster()).manifest())?;
-        Ok(())
-    }
-
     /// Removes the pods, and once they have stopped the files. Backups and archived data stay.
     pub(super) fn uninstall(&self) -> Result<(), Problem> {
         let (args, paths) = (&self.agent.args, &self.paths);
         if !paths.kubeadm_flag().exists() {
             return Ok(());
         }
-        self.remove_pods()?;
+        manifest::remove(args, self.cluster())?;
+        files::remove(&Relay::new(args, self.cluster()).manifest())?;
         if processes::runs_from(&args.proc, &args.node_paths(self.cluster()).bin()) {
             return Ok(());
         }

@@ -157,8 +157,8 @@ impl<'a> Node<'a> {
             return self.uninstall();
         }
         if self.paths.released_flag().exists() {
-            // An earlier reconcile may have written the pods again while `release --local` ran.
-            return if self.may_have_stand_in() { Ok(()) } else { self.remove_pods() };
+            // `release --local` removes the pods itself, once kubeadm's etcd has started.
+            return Ok(());
         }
         let Some(seat) = &self.object.spec.seat else { return Ok(()) };
         let is_installed = self.paths.kubeadm_flag().exists();

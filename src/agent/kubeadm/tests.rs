@@ -153,12 +153,15 @@ fn the_links_follow_the_flags_within_the_directories_that_the_pods_mount() {
 }
 
 #[test]
-fn no_pod_comes_back_after_a_local_release() {
+fn the_pods_are_left_to_a_local_release_and_none_comes_back() {
     let fixture = Fixture::installed();
-    assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
     fs::write(fixture.paths().released_flag(), "").unwrap();
     // A restore by hand has replaced the data directory.
     fs::remove_file(fixture.paths().marker()).unwrap();
+    fixture.apply().unwrap();
+    assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
+
+    manifest::remove(&fixture.agent.args, "kube-etcd").unwrap();
     for _ in 0..3 {
         fixture.apply().unwrap();
         assert!(!manifest::exists(&fixture.agent.args, "kube-etcd"));
@@ -170,7 +173,8 @@ fn the_keeper_stays_while_a_typo_hides_whether_the_stand_in_runs() {
     let fixture = Fixture::installed();
     fs::write(fixture.paths().released_flag(), "").unwrap();
     fs::write(manifest_path(&fixture.agent.args), "spec: [").unwrap();
-    fixture.apply().unwrap();
+    let spec = KubeadmSpec { uninstall: true, ..KubeadmSpec::default() };
+    Node::new(&fixture.agent, &fixture.member, &spec).apply(None).unwrap();
     assert!(manifest::exists(&fixture.agent.args, "kube-etcd"));
 }
 

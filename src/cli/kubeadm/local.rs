@@ -1,14 +1,29 @@
 //! `etcd-operator release --local`: gives one member back to kubeadm, without the API.
 
 use std::io;
+use std::net::SocketAddr;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_node::contract::Paths;
+use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
+use etcd_operator_types::url::strict_address;
+use tokio::net::TcpStream;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::output::{errln, say};
+
+/// How long the keeper may take to give the member up. After that, removing its pod stops etcd.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the kubelet may take to start kubeadm's pod. Without an API, it first waits 34 s each
+/// for the deletion and the creation of the mirror pod.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the peer port must stay open. The keeper's etcd keeps it briefly while it drains, and
+/// so does an etcd that fails to start.
+const OPEN_FOR: Duration = Duration::from_secs(3);
+const POLL: Duration = Duration::from_millis(250);
 
 /// Where the node has the cluster's files.
 #[derive(Args, Debug)]
@@ -49,7 +64,7 @@ pub(super) enum LocalError {
 }
 
 impl LocalArgs {
-    pub(super) fn release(&self) -> Result<(), LocalError> {
+    pub(super) async fn release(&self) -> Result<(), LocalError> {
         let dir = self.operator_root.join(&self.namespace).join(&self.cluster);
         let (paths, file) = (Paths::of(dir, PathBuf::new()), self.static_pod_path.join(MANIFEST));
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
@@ -74,14 +89,52 @@ impl LocalArgs {
         if manifest.is_stand_in() {
             kubeadm::restore_original(&file, &manifest, &paths).map_err(of_manifest)?;
         }
+        say!(
+            "kubeadm's manifest is back. Waiting up to 2 min for its etcd; if you interrupt this \
+             command, run it again."
+        );
+        // The pods go last. Without an API, each attempt to delete their mirror pods blocks the
+        // kubelet's main loop for 34 s, and it would not start kubeadm's pod for many minutes.
+        let has_started = wait_for_kubeadms_etcd(&paths, &manifest).await;
         for pod in pods {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
-        say!(
-            "kubeadm's manifest is back, and the kubelet starts its etcd. Without an API that \
-             takes about 2 min. Once the API is up, run `etcd-operator release` for the rest."
-        );
+        if has_started {
+            say!("kubeadm's pod runs etcd.");
+        } else {
+            errln!(
+                "Warning: kubeadm's etcd was not seen to start. Without an API the kubelet may \
+                 need several minutes; check with `crictl ps -a --name etcd`."
+            );
+        }
+        say!("Once the API is up, run `etcd-operator release` for the rest.");
         Ok(())
+    }
+}
+
+/// Returns whether the keeper has given the member up and another etcd has opened the peer port.
+/// That etcd need not be ready, because the other members may be down.
+async fn wait_for_kubeadms_etcd(paths: &Paths, manifest: &Manifest) -> bool {
+    let peer = manifest.value("initial-advertise-peer-urls");
+    let Some(peer) = peer.as_deref().and_then(strict_address) else { return false };
+    timeout(KEEPER_TIMEOUT, until_keeper_is_idle(paths)).await.is_ok()
+        && timeout(START_TIMEOUT, until_open(peer)).await.is_ok()
+}
+
+async fn until_keeper_is_idle(paths: &Paths) {
+    let is_idle = |state: Option<State>| state.and_then(|it| it.kubeadm).is_none_or(|it| !it.holds);
+    while !files::read(&paths.state()).is_ok_and(is_idle) {
+        sleep(POLL).await;
+    }
+}
+
+async fn until_open(address: SocketAddr) {
+    let mut closed_at = Instant::now();
+    while closed_at.elapsed() < OPEN_FOR {
+        sleep(POLL).await;
+        if TcpStream::connect(address).await.is_err() {
+            closed_at = Instant::now();
+        }
     }
 }

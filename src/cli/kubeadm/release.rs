@@ -58,7 +58,7 @@ pub struct ReleaseArgs {
 #[must_use]
 pub fn main(args: &ReleaseArgs) -> ExitCode {
     super::run("etcd-operator release", async {
-        if args.local { Ok(args.node.release()?) } else { release(args).await }
+        if args.local { Ok(args.node.release().await?) } else { release(args).await }
     })
 }
 

@@ -149,7 +149,7 @@ impl Kubeadm {
                 (true, false) => KeeperRole::Running,
                 (true, true) => KeeperRole::Failed,
             },
-            request: request(order, state),
+            request: request(paths, order, state),
             data: match disk::classify(paths, "") {
                 Ok(DataDir::Intact(owner)) if Some(owner) == own => Data::Own,
                 _ if paths.tombstone().is_file() => Data::Tombstone,
@@ -207,8 +207,9 @@ pub(super) fn is_in_environment(flag: &str) -> bool {
     std::env::var_os(Arguments::variable(flag)).is_some()
 }
 
-pub fn request(order: Option<&Order>, state: &State) -> Request {
+pub fn request(paths: &Paths, order: Option<&Order>, state: &State) -> Request {
     match order {
+        _ if paths.released_flag().exists() => Request::LocalRelease,
         Some(order) if order.release.as_ref().is_some_and(|it| !state.has_consumed(&it.id)) => {
             Request::Release
         }

@@ -23,19 +23,19 @@ use crate::process::running::Running;
 const DRAIN: Duration = Duration::from_millis(400);
 /// kubeadm's etcd counts as failed if it has opened its peer port, and closed it for this long.
 const GONE_AFTER: Duration = Duration::from_secs(5);
-/// How long the keeper waits for kubeadm's etcd after a failed takeover. The kubelet's longest
-/// backoff is 5 min.
+/// How long the keeper waits for kubeadm's etcd if it may not take the member back. The kubelet's
+/// longest backoff is 5 min.
 const LONGEST_BACKOFF: Duration = Duration::from_secs(330);
 
 impl Kubeadm {
     /// Stops etcd and waits for kubeadm's. Takes the member back if that does not become ready,
-    /// unless the keeper's own takeover has failed.
+    /// unless the keeper's own takeover has failed or the release is local.
     pub(super) async fn release(&mut self, keeper: &mut Keeper, running: &Running) -> Next {
         // This comes first, because the agent replaces the pod of a keeper that has nothing to do.
         keeper.publish(KeeperPhase::Waiting, KeeperReason::Releasing, "");
         consume_request(keeper);
         let failure = self.trial_failure();
-        let may_take_back = failure.is_none();
+        let may_take_back = failure.is_none() && !keeper.paths.released_flag().exists();
         // The failure is saved before etcd stops, so that a reboot does not repeat the takeover.
         if let Some(why) = failure {
             fail_request(keeper, why);

@@ -100,7 +100,7 @@ impl Kubeadm {
     ) -> ControlFlow<StopCause> {
         self.advance_trial(keeper, running).await;
         let (order, state) = (keeper.order.as_ref(), &keeper.file.state);
-        let facts = match request(order, state) {
+        let facts = match request(&keeper.paths, order, state) {
             // Only a release depends on the data, which is costly to read.
             Request::Release => self.facts(&keeper.paths, state, order),
             request => Facts {
@@ -131,10 +131,11 @@ impl Kubeadm {
         match (table::decide(&facts), facts.role) {
             (Action::Stop, _) if is_unreadable => Continue(()),
             (Action::Stop, _) => Break(StopCause::Stop(KeeperReason::ManifestMissing)),
-            (Action::Release, _) | (Action::LeaveToKubeadm, KeeperRole::Failed) => {
-                Break(StopCause::Stopped(self.release(keeper, running).await))
-            }
-            (Action::Run | Action::TakeOver | Action::LeaveToKubeadm, _) => Continue(()),
+            (
+                Action::Release | Action::LeaveToKubeadm,
+                KeeperRole::Running | KeeperRole::Failed,
+            ) => Break(StopCause::Stopped(self.release(keeper, running).await)),
+            (Action::Run | Action::TakeOver, _) | (_, KeeperRole::Idle) => Continue(()),
         }
     }
 

@@ -10,7 +10,7 @@ pub struct Facts {
     pub manifest: ManifestFact,
     /// Whether the keeper runs the member already.
     pub role: KeeperRole,
-    /// What the order asks for.
+    /// What the keeper is asked to do.
     pub request: Request,
     /// What the data directory holds.
     pub data: Data,
@@ -43,7 +43,7 @@ pub enum KeeperRole {
     Failed,
 }
 
-/// The order's request that has not been carried out.
+/// The pending request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(test, derive(strum::VariantArray))]
 pub enum Request {
@@ -53,6 +53,8 @@ pub enum Request {
     Adopt,
     /// Give it back.
     Release,
+    /// `release --local` was run. It has checked the data, and overrides the order.
+    LocalRelease,
 }
 
 /// The content of the data directory.
@@ -93,6 +95,7 @@ pub fn decide(facts: &Facts) -> Action {
         (ManifestFact::Original, KeeperRole::Running) => match (facts.request, facts.data) {
             // On an empty directory, kubeadm's flags would bootstrap an empty cluster.
             (Request::Release, Data::Own) => Action::Release,
+            (Request::LocalRelease, _) => Action::LeaveToKubeadm,
             _ => Action::Run,
         },
         (ManifestFact::Original, KeeperRole::Idle) => match (facts.request, facts.data) {

@@ -1,9 +1,11 @@
 //! The members change hands under load, and no client notices.
 
+use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::node;
 
 use crate::support::Fixture;
 use crate::support::kubeadm::LIMIT;
+use crate::support::on_node::OPERATOR;
 use crate::support::workload::{Fault, RATE, assert_unnoticed};
 
 #[test]
@@ -79,4 +81,25 @@ fn two_nodes_are_adopted_and_released() {
     assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
 
     assert_eq!((fixture.manifests(), fixture.untouched().members), (manifests, before.members));
+}
+
+#[test]
+fn a_local_release_of_the_only_member_fails_no_request_and_can_be_undone() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+
+    let report = fixture.under_workload(None, RATE, || {
+        node::exec(node, &[&format!("/{OPERATOR}/bin/keeper"), "release", "--local"]).unwrap();
+        fixture.until("the keeper and the relay stop", LIMIT, || {
+            [Process::Keeper, Process::Relay]
+                .iter()
+                .all(|process| faults::find(node, *process).unwrap().is_empty())
+        });
+    });
+    assert_unnoticed("release --local", &report);
+    assert!(!fixture.has_stand_in(node));
+
+    node::exec(node, &["rm", &format!("/{OPERATOR}/released")]).unwrap();
+    fixture.until("the stand-in is back", LIMIT, || fixture.has_stand_in(node));
+    fixture.until_adopted(1, LIMIT);
 }

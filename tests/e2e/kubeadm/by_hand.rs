@@ -1,6 +1,6 @@
 //! What administrators do to `etcd.yaml` and the data directory, knowing nothing of the operator.
 
-use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 
@@ -59,10 +59,23 @@ fn a_restore_into_another_directory_stops_the_keepers_etcd_and_ends_with_a_local
     assert!(refusal.contains("empty cluster"), "{refusal}");
     shell(node, &format!("sed -i 's|--data-dir=/typo|--data-dir=/var/lib/etcd|' {MANIFEST}"));
 
-    shell(node, &release);
-    // The other test waits for the kubelet, which takes 2 min without an API.
+    assert!(shell(node, &release).contains("kubeadm's pod runs etcd"));
     fixture.power_cut_and_back();
     assert_has_backup(&fixture);
+}
+
+#[test]
+fn a_local_release_needs_no_working_keeper() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+    create_marker(&fixture, "before-the-release");
+
+    faults::signal(node, Process::Keeper, Signal::Pause).unwrap();
+    let output = shell(node, &format!("/{OPERATOR}/bin/keeper release --local 2>&1"));
+    assert!(output.contains("was not seen to start"), "{output}");
+    assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
+    fixture.power_cut_and_back();
+    fixture.assert_has_marker("before-the-release");
 }
 
 #[test]
@@ -106,6 +119,7 @@ fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_rele
     until_keeper_names_the_way_out(&fixture, node);
 
     println!("{}", shell(node, &format!("/{OPERATOR}/bin/keeper release --local")));
+    assert_eq!(faults::find(node, Process::Etcd).unwrap().len(), 1);
     fixture.until_api_servers_are_ready();
     // The Kubernetes documentation has all components restarted, because their caches are ahead.
     fixture.power_cut_and_back();
