@@ -28,7 +28,7 @@ use crate::host::kubeadm::manifest_path;
 use crate::host::{files, processes, static_pods};
 use crate::member::manifest::kubeadm::{self as member_pod, KubeadmPod};
 use crate::member::seat::QuorumCheck;
-use crate::member::{certificates, keeper_binary, order};
+use crate::member::{certificates, keeper_binary, manifest, order};
 use crate::problem::Problem;
 use crate::provision::{Inputs, Report};
 use crate::relay;
@@ -249,7 +249,9 @@ impl<'a> Node<'a> {
         let state = self.state()?;
         let keeper_is_active = state.reason() == Some(KeeperReason::Releasing)
             || state.kubeadm.is_some_and(|keeper| keeper.holds);
-        let is_released_locally = self.paths.released_flag().exists();
+        // The state of a keeper that a local release has removed is stale.
+        let is_released_locally = self.paths.released_flag().exists()
+            && !manifest::exists(&self.agent.args, self.cluster());
         Ok((!keeper_is_active || is_released_locally) && !self.may_have_stand_in())
     }
 

@@ -9,17 +9,17 @@ use clap::Args;
 use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
-use etcd_operator_types::url::strict_address;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::output::{errln, say};
 
-/// How long the keeper may take to give the member up. After that, removing its pod stops etcd.
-const KEEPER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the kubelet may take to start kubeadm's pod. Without an API, it first waits 34 s each
-/// for the deletion and the creation of the mirror pod.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the keeper may take to give the member up, which includes its longest backoff. After
+/// that, removing its pod stops etcd.
+const KEEPER_TIMEOUT: Duration = Duration::from_secs(40);
+/// How long the kubelet may take to start kubeadm's pod. Its longest backoff is 5 min, and the
+/// keeper may serve the API for all that time.
+const START_TIMEOUT: Duration = Duration::from_secs(330);
 /// How long the peer port must stay open. The keeper's etcd keeps it briefly while it drains, and
 /// so does an etcd that fails to start.
 const OPEN_FOR: Duration = Duration::from_secs(3);
@@ -61,6 +61,8 @@ pub(super) enum LocalError {
          cluster; make it match the volume's mountPath"
     )]
     NotOnNode(PathBuf),
+    #[error("{0} has changed during the release, so the keeper stays; run this command again")]
+    Changed(PathBuf),
 }
 
 impl LocalArgs {
@@ -90,12 +92,15 @@ impl LocalArgs {
             kubeadm::restore_original(&file, &manifest, &paths).map_err(of_manifest)?;
         }
         say!(
-            "kubeadm's manifest is back. Waiting up to 2 min for its etcd; if you interrupt this \
-             command, run it again."
+            "kubeadm's manifest is back. Waiting for its etcd, which takes up to 2 min without an \
+             API. If you interrupt this command, run it again."
         );
         // The pods go last. Without an API, each attempt to delete their mirror pods blocks the
         // kubelet's main loop for 34 s, and it would not start kubeadm's pod for many minutes.
         let has_started = wait_for_kubeadms_etcd(&paths, &manifest).await;
+        if Manifest::read(&file).map_err(of_manifest)?.is_none_or(|now| now.is_stand_in()) {
+            return Err(LocalError::Changed(file));
+        }
         for pod in pods {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
@@ -116,8 +121,7 @@ impl LocalArgs {
 /// Returns whether the keeper has given the member up and another etcd has opened the peer port.
 /// That etcd need not be ready, because the other members may be down.
 async fn wait_for_kubeadms_etcd(paths: &Paths, manifest: &Manifest) -> bool {
-    let peer = manifest.value("initial-advertise-peer-urls");
-    let Some(peer) = peer.as_deref().and_then(strict_address) else { return false };
+    let Some(peer) = manifest.arguments().peer() else { return false };
     timeout(KEEPER_TIMEOUT, until_keeper_is_idle(paths)).await.is_ok()
         && timeout(START_TIMEOUT, until_open(peer)).await.is_ok()
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_node::contract::Order;
+use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::kubeadm::Listeners;
 use etcd_operator_node::render::{InitialCheck, Start};
 use etcd_operator_types::{KeeperPhase, KeeperReason};
@@ -10,6 +10,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 use super::Kubeadm;
 use super::facts::is_in_environment;
 use super::runner::{consume_request, fail_request};
+use super::table::ManifestFact;
 use super::takeover::{POLL, is_peer_port_open};
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
@@ -47,6 +48,9 @@ impl Kubeadm {
         let timeout = if may_take_back { keeper.args.timing.release } else { LONGEST_BACKOFF };
         let mut deadline = instant() + timeout;
         while next == Next::Decide {
+            if let Some(etcd) = private.take_if(|etcd| self.must_stop(&keeper.paths, etcd)) {
+                next = keeper.stop_etcd(&etcd, DRAIN).await;
+            }
             if is_peer_port_open(&running.order).await {
                 deadline = instant() + GONE_AFTER;
                 if let Some(etcd) = private.take() {
@@ -77,6 +81,15 @@ impl Kubeadm {
         }
         keeper.record_stop();
         next
+    }
+
+    /// Whether an administrator has stopped the member or replaced its data. Further writes would
+    /// be lost.
+    fn must_stop(&mut self, paths: &Paths, etcd: &Child) -> bool {
+        self.manifest() == ManifestFact::Absent
+            || self.names_other_data(paths)
+            || self.data_dir.is_moved()
+            || self.data_dir.is_member_replaced(etcd.pid())
     }
 
     /// Keeps the member running on loopback ports until kubeadm's etcd is there, if the quorum may

@@ -40,7 +40,8 @@ impl Arguments {
     }
 
     /// The advertised peer URL at which the operator knows the member.
-    pub(super) fn peer(&self) -> Option<SocketAddr> {
+    #[must_use]
+    pub fn peer(&self) -> Option<SocketAddr> {
         let peers = self.list(PEER_URLS).filter_map(url::strict_address);
         let has_clients = |peer: &SocketAddr| self.advertises((peer.ip(), PORTS.client).into());
         peers.min_by_key(|peer| (peer.port() != PORTS.peer, !has_clients(peer)))

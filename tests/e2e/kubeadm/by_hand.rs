@@ -71,11 +71,38 @@ fn a_local_release_needs_no_working_keeper() {
     create_marker(&fixture, "before-the-release");
 
     faults::signal(node, Process::Keeper, Signal::Pause).unwrap();
-    let output = shell(node, &format!("/{OPERATOR}/bin/keeper release --local 2>&1"));
+    let release = format!("/{OPERATOR}/bin/keeper release --local");
+    let undone = format!(
+        "cp {MANIFEST} /var/lib/stand-in; {release} & \
+         while grep -q stand-in {MANIFEST}; do sleep 1; done; \
+         cp /var/lib/stand-in {MANIFEST}; wait $!"
+    );
+    let refusal = node::exec(node, &["sh", "-c", &undone]).unwrap_err().to_string();
+    assert!(refusal.contains("has changed"), "{refusal}");
+    assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 6);
+
+    let output = shell(node, &format!("{release} 2>&1"));
     assert!(output.contains("was not seen to start"), "{output}");
     assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
     fixture.power_cut_and_back();
     fixture.assert_has_marker("before-the-release");
+}
+
+#[test]
+fn an_interrupted_local_release_serves_until_the_data_is_moved_away() {
+    let fixture = Fixture::adopted(1);
+    let node = &fixture.bed.options().all()[0];
+
+    faults::signal(node, Process::Kubelet, Signal::Pause).unwrap();
+    shell(node, &format!("! timeout 10 /{OPERATOR}/bin/keeper release --local"));
+    fixture.until("the keeper gives the member up", LIMIT, || !fixture.is_held(node));
+    create_marker(&fixture, "during-the-release");
+
+    // Without the copy, etcd would exit by itself.
+    shell(node, "mv /var/lib/etcd/member /var/lib/member; cp -a /var/lib/member /var/lib/etcd/");
+    until_etcd_stops(&fixture, node);
+    let state = shell(node, &format!("cat /{OPERATOR}/state.json"));
+    assert!(state.contains("Releasing"), "etcd ran until the keeper gave up waiting: {state}");
 }
 
 #[test]
