@@ -249,9 +249,9 @@ impl<'a> Node<'a> {
         let state = self.state()?;
         let keeper_is_active = state.reason() == Some(KeeperReason::Releasing)
             || state.kubeadm.is_some_and(|keeper| keeper.holds);
-        // The state of a keeper that a local release has removed is stale.
+        // Once `release --local` has removed the keeper's pod, its state file is out of date.
         let is_released_locally = self.paths.released_flag().exists()
-            && !manifest::exists(&self.agent.args, self.cluster());
+            && manifest::on_disk(&self.agent.args, self.cluster())?.is_none();
         Ok((!keeper_is_active || is_released_locally) && !self.may_have_stand_in())
     }
 

@@ -61,7 +61,10 @@ pub(super) enum LocalError {
          cluster; make it match the volume's mountPath"
     )]
     NotOnNode(PathBuf),
-    #[error("{0} has changed during the release, so the keeper stays; run this command again")]
+    #[error(
+        "{0} has changed during the release and no longer starts etcd, so the operator's pods were \
+         kept; run this command again"
+    )]
     Changed(PathBuf),
 }
 
@@ -97,7 +100,7 @@ impl LocalArgs {
         );
         // The pods go last. Without an API, each attempt to delete their mirror pods blocks the
         // kubelet's main loop for 34 s, and it would not start kubeadm's pod for many minutes.
-        let has_started = wait_for_kubeadms_etcd(&paths, &manifest).await;
+        let started = wait_for_kubeadms_etcd(&paths, &manifest).await;
         if Manifest::read(&file).map_err(of_manifest)?.is_none_or(|now| now.is_stand_in()) {
             return Err(LocalError::Changed(file));
         }
@@ -105,25 +108,26 @@ impl LocalArgs {
             let removed = files::remove_if_there(&pod).and_then(|_| files::sync_parent(&pod));
             removed.map_err(|error| LocalError::File(pod, error))?;
         }
-        if has_started {
-            say!("kubeadm's pod runs etcd.");
-        } else {
-            errln!(
-                "Warning: kubeadm's etcd was not seen to start. Without an API the kubelet may \
-                 need several minutes; check with `crictl ps -a --name etcd`."
-            );
+        match started {
+            Ok(()) => say!("kubeadm's pod runs etcd."),
+            Err(cause) => errln!(
+                "Warning: kubeadm's etcd was not seen to start: {cause}. Without an API the \
+                 kubelet may need several minutes; check with `crictl ps -a --name etcd`."
+            ),
         }
         say!("Once the API is up, run `etcd-operator release` for the rest.");
         Ok(())
     }
 }
 
-/// Returns whether the keeper has given the member up and another etcd has opened the peer port.
+/// Waits until the keeper has given the member up and another etcd has opened the peer port.
 /// That etcd need not be ready, because the other members may be down.
-async fn wait_for_kubeadms_etcd(paths: &Paths, manifest: &Manifest) -> bool {
-    let Some(peer) = manifest.arguments().peer() else { return false };
-    timeout(KEEPER_TIMEOUT, until_keeper_is_idle(paths)).await.is_ok()
-        && timeout(START_TIMEOUT, until_open(peer)).await.is_ok()
+async fn wait_for_kubeadms_etcd(paths: &Paths, manifest: &Manifest) -> Result<(), &'static str> {
+    let peer = manifest.arguments().peer().ok_or("etcd.yaml has no peer URL with an IP address")?;
+    timeout(KEEPER_TIMEOUT, until_keeper_is_idle(paths))
+        .await
+        .or(Err("the keeper did not respond"))?;
+    timeout(START_TIMEOUT, until_open(peer)).await.or(Err("its peer port did not stay open"))
 }
 
 async fn until_keeper_is_idle(paths: &Paths) {
@@ -140,5 +144,34 @@ async fn until_open(address: SocketAddr) {
         if TcpStream::connect(address).await.is_err() {
             closed_at = Instant::now();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_wait_names_its_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::of(dir.path().to_owned(), PathBuf::new());
+        let cause = async |peer: &str| {
+            let flag = "--initial-advertise-peer-urls=";
+            let text = include_str!("../../../tests/fixtures/kubeadm/etcd.yaml");
+            let (_, old) = text.lines().find_map(|line| line.split_once(flag)).unwrap();
+            let manifest = Manifest::parse(text.replace(old, &format!("https://{peer}"))).unwrap();
+            wait_for_kubeadms_etcd(&paths, &manifest).await.unwrap_err()
+        };
+        // The port is bound and does not listen, so connections are refused.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let closed = socket.local_addr().unwrap().to_string();
+
+        assert!(cause("cp1:2380").await.contains("no peer URL"));
+        assert!(cause(&closed).await.contains("peer port"));
+        let mut state = State::default();
+        state.kubeadm.get_or_insert_default().holds = true;
+        files::write(&paths.state(), &state).unwrap();
+        assert!(cause(&closed).await.contains("keeper"));
     }
 }

@@ -11,7 +11,7 @@ use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
 use etcd_operator_node::relay::{Status, failed_takeover};
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
-use etcd_operator_types::EtcdVersion;
+use etcd_operator_types::{EtcdVersion, KeeperReason};
 
 use super::data_dir::DataDirWatch;
 use super::table::{Data, Facts, KeeperRole, ManifestFact, Request};
@@ -103,6 +103,30 @@ impl Kubeadm {
                 }
             }
         }
+    }
+
+    /// Whether an administrator has removed the file to stop etcd. An unreadable file with no
+    /// earlier content also counts as absent, but must not stop etcd.
+    pub(super) fn is_removed(&self, manifest: ManifestFact) -> bool {
+        manifest == ManifestFact::Absent && self.error.is_none()
+    }
+
+    /// Why the next cold start would use other data, and lose the writes that etcd accepts now.
+    /// `pid` is that of etcd, once its `member` directory exists.
+    pub(super) fn data_mismatch(
+        &mut self,
+        paths: &Paths,
+        pid: Option<u32>,
+    ) -> Option<KeeperReason> {
+        if self.names_other_data(paths) {
+            return Some(KeeperReason::ManifestMismatch);
+        }
+        if self.data_dir.is_moved() || pid.is_some_and(|pid| self.data_dir.is_member_replaced(pid))
+        {
+            tracing::warn!("etcd's data was moved away while it ran");
+            return Some(KeeperReason::ForeignData);
+        }
+        None
     }
 
     pub fn has_stand_in(&self) -> bool {
@@ -273,5 +297,12 @@ mod tests {
 
         fs::remove_file(&file).unwrap();
         assert_eq!(kubeadm.manifest(), ManifestFact::BrieflyAbsent);
+
+        kubeadm.absent_since = instant().checked_sub(ABSENT_AFTER);
+        let missing = kubeadm.manifest();
+        assert!(kubeadm.is_removed(missing));
+        fs::write(&file, "spec: [").unwrap();
+        let unreadable = kubeadm.manifest();
+        assert!(!kubeadm.is_removed(unreadable));
     }
 }

@@ -10,7 +10,6 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 use super::Kubeadm;
 use super::facts::is_in_environment;
 use super::runner::{consume_request, fail_request};
-use super::table::ManifestFact;
 use super::takeover::{POLL, is_peer_port_open};
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
@@ -86,10 +85,8 @@ impl Kubeadm {
     /// Whether an administrator has stopped the member or replaced its data. Further writes would
     /// be lost.
     fn must_stop(&mut self, paths: &Paths, etcd: &Child) -> bool {
-        self.manifest() == ManifestFact::Absent
-            || self.names_other_data(paths)
-            || self.data_dir.is_moved()
-            || self.data_dir.is_member_replaced(etcd.pid())
+        let manifest = self.manifest();
+        self.is_removed(manifest) || self.data_mismatch(paths, Some(etcd.pid())).is_some()
     }
 
     /// Keeps the member running on loopback ports until kubeadm's etcd is there, if the quorum may

@@ -110,20 +110,14 @@ impl Kubeadm {
                 data: Data::Own,
             },
         };
-        // The next cold start would use other data, and lose the writes that etcd accepts now.
-        if self.names_other_data(&keeper.paths) {
-            return Break(StopCause::Stop(KeeperReason::ManifestMismatch));
-        }
-        if self.data_dir.is_moved()
-            || running.was_ready && self.data_dir.is_member_replaced(running.etcd.pid())
-        {
-            tracing::warn!("etcd's data was moved away while it ran");
-            return Break(StopCause::Stop(KeeperReason::ForeignData));
+        let pid = running.was_ready.then(|| running.etcd.pid());
+        if let Some(reason) = self.data_mismatch(&keeper.paths, pid) {
+            return Break(StopCause::Stop(reason));
         }
         // After an in-place upgrade the keeper may never have read the file. If it is unreadable it
         // then counts as missing, which must not stop etcd.
         let is_unreadable = self.error.is_some();
-        self.was_stopped |= facts.manifest == ManifestFact::Absent && !is_unreadable;
+        self.was_stopped |= self.is_removed(facts.manifest);
         if running.was_ready {
             self.reset_stall_timer();
         }
