@@ -32,7 +32,9 @@ fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_chan
     cluster.start_all();
 
     let first = &cluster.members[0];
-    first.doctor(&[]).has(&[]).says(&["NoBackup"]);
+    let mut facts = crate::golden::facts::Facts::default();
+    facts.add_shape("doctor $", &first.doctor(&[]).has(&[]).says(&["NoBackup"]).json, &[]);
+    facts.assert_compatible("output-doctor");
     first.etcdctl(&["snapshot", "save", first.root.join("backup.db").to_str().unwrap()]);
     let before = first.status()["raftIndex"].clone();
     let elsewhere = doctor(&first.root.join("elsewhere"), &[], &first.etcdctl_variables());

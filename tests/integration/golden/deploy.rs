@@ -18,6 +18,18 @@ fn deployed_objects() {
 }
 
 #[test]
+fn chart_values() {
+    let mut facts = Facts::default();
+    facts.add_shape("values", &documents(&repository("deploy/chart/values.yaml"))[0], &[]);
+    // `helm upgrade --reuse-values` would lack a new one.
+    let schema = &documents(&repository("deploy/chart/values.schema.json"))[0];
+    for name in items(&schema["required"]) {
+        facts.constrain("values object", &format!("requires {name}"));
+    }
+    facts.assert_compatible("chart");
+}
+
+#[test]
 fn alerts() {
     let mut facts = Facts::default();
     for group in items(&documents(&repository("deploy/monitoring/rules.yaml"))[0]["groups"]) {

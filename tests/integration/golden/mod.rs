@@ -9,7 +9,7 @@ mod binary;
 mod cli;
 mod crds;
 mod deploy;
-mod facts;
+pub mod facts;
 mod formats;
 mod literals;
 mod metrics;

@@ -233,6 +233,14 @@ fn snapshot() {
         ("snapshot verify", "a backup", "-o json backups"),
         ("snapshot verify", "not a backup", "-o json README.md"),
         ("snapshot verify", "usage error", ""),
+        ("snapshot list", "a continuous backup", "-o json ../format-3/continuous"),
+        ("snapshot list", "an encrypted backup", "-o json ../format-3/encrypted"),
+        ("snapshot verify", "a continuous backup", "-o json ../format-3/continuous"),
+        (
+            "snapshot usage",
+            "a backup",
+            "-o json backups/20261226T012002Z-manual-0dc3da6cd45d0625.db.zst",
+        ),
     ] {
         let mut command = binary::command(&format!("{name} {args}"));
         command.current_dir(repository("tests/fixtures/format-1"));

@@ -6,6 +6,7 @@ use etcd_operator_api::condition::ConditionReason;
 use etcd_operator_backup::FailureReason;
 use etcd_operator_controller::{BackupReason, RestoreReason};
 use etcd_operator_keeper::Decision;
+use etcd_operator_plan::diagnosis::Problem;
 use etcd_operator_plan::{Removal, RemovalCause, Restart, Step};
 use etcd_operator_types::{HoldReason, KeeperReason, MemberId, NodeName, WaitFor};
 use strum::VariantArray as _;
@@ -23,6 +24,7 @@ fn reasons() {
     BackupReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
     FailureReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
     RestoreReason::VARIANTS.iter().for_each(|reason| facts.add(format!("restore {reason}")));
+    Problem::VARIANTS.iter().for_each(|problem| facts.add(format!("doctor {problem}")));
     CommandStep::ALL
         .iter()
         .for_each(|step| facts.add(format!("boot-command-annotation {}", step.as_str())));
