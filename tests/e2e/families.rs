@@ -16,6 +16,7 @@ use crate::support::{Fixture, assert_clean, usage};
 const RATE: u32 = 10;
 
 #[test]
+#[ignore = "needs a test bed"]
 fn ipv6_only_pivots_scales_and_heals() {
     let fixture = before_pivot(Family::Ipv6, 3);
     let nodes = fixture.bed.options().all();
@@ -48,6 +49,7 @@ fn ipv6_only_pivots_scales_and_heals() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn ipv6_only_is_adopted_heals_and_is_released() {
     let fixture = Fixture::kubeadm_in(Family::Ipv6, 3);
     let nodes = fixture.bed.options().all();
@@ -75,6 +77,7 @@ fn ipv6_only_is_adopted_heals_and_is_released() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn dual_stack_pivots_in_the_family_of_boot_etcd() {
     for family in [Family::Ipv6Ipv4, Family::Ipv4Ipv6] {
         let fixture = before_pivot(family, 2);
@@ -89,6 +92,7 @@ fn dual_stack_pivots_in_the_family_of_boot_etcd() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn dual_stack_is_adopted_in_the_family_of_its_members() {
     let fixture = Fixture::kubeadm_in(Family::Ipv6Ipv4, 1);
     assert_dual_stack(&fixture);

@@ -22,6 +22,7 @@ fn status(fixture: &Fixture) -> Value {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_restore_replaces_the_data_of_a_running_cluster() {
     let (fixture, copy) = with_backup(LIMIT);
     let before = status(&fixture);
@@ -180,6 +181,7 @@ fn undo_restore(fixture: &Fixture) {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_backup_in_a_bucket_is_restored_through_a_node() {
     let fixture = Fixture::pivoted(1);
     let server = Server::up(HOST_IP);

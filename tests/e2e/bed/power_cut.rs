@@ -31,6 +31,7 @@ fn remains() -> Vec<String> {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn all_nodes_lose_power_and_the_api_comes_back() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();
@@ -77,6 +78,7 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn loop_disks_drop_what_was_not_synced() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();

@@ -102,6 +102,7 @@ fn print_result(actor: Actor, what: &str, took: Duration, verdict: &Verdict) {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
     let [by_hand, operator] = [Actor::Manual, Actor::Operator].map(|actor| {
         let fixture = actor.fixture(5);
@@ -139,6 +140,7 @@ fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
     let [by_hand, operator] = [Actor::Manual, Actor::Operator].map(|actor| {
         let fixture = actor.fixture(3);

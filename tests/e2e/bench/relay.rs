@@ -12,6 +12,7 @@ use crate::support::workload::{Fault, RATE};
 const OVERLOAD: u32 = 400;
 
 #[test]
+#[ignore = "needs a test bed"]
 fn failed_requests_and_waits_by_wiring() {
     let faults = [
         (Fault::None, RATE),

@@ -25,6 +25,7 @@ fn listed(fixture: &Fixture, name: &str) -> Option<(u64, String)> {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_node_with_another_address_keeps_its_member() {
     let fixture = Fixture::pivoted(3);
     let node = fixture.bed.options().node("cp3").unwrap();
@@ -71,6 +72,7 @@ fn a_node_with_another_address_keeps_its_member() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn all_nodes_have_other_addresses_and_nothing_is_lost() {
     let fixture = Fixture::pivoted(3);
     let old = fixture.bed.options().all();

@@ -101,6 +101,7 @@ fn query(query: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
     let fixture = Fixture::pivoted(3);
     fixture.until("the members' pods have a status", LIMIT, || {

@@ -41,6 +41,7 @@ fn members_reconciled(fixture: &Fixture) -> Value {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn ordinary_input_takes_no_member_down() {
     let fixture = Fixture::pivoted(3);
     let before = etcd_pids(&fixture);

@@ -65,6 +65,7 @@ fn apply_service_and_secret(fixture: &Fixture, server: &mut Server) {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
     let fixture = Fixture::pivoted(1);
     let mut server = Server::up(HOST_IP);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::User;
 
 #[test]
+#[ignore = "needs a test bed"]
 fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     let user = User::with_release_files();
     let helm = format!(

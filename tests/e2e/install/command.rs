@@ -4,6 +4,7 @@ use super::{IMAGE, User};
 use crate::support::{assert_clean, light_load, text_of};
 
 #[test]
+#[ignore = "needs a test bed"]
 fn the_packaged_command_installs_and_pivots() {
     let mut user = User::with_release_files();
     let install = format!(

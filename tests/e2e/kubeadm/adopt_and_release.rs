@@ -9,6 +9,7 @@ use crate::support::on_node::OPERATOR;
 use crate::support::workload::{Fault, RATE, assert_unnoticed};
 
 #[test]
+#[ignore = "needs a test bed"]
 fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
     let fixture = Fixture::kubeadm(3);
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
@@ -40,6 +41,7 @@ fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn one_node_is_checked_adopted_and_released() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];
@@ -73,6 +75,7 @@ fn one_node_is_checked_adopted_and_released() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn two_nodes_are_adopted_and_released() {
     let fixture = Fixture::kubeadm(2);
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
@@ -84,6 +87,7 @@ fn two_nodes_are_adopted_and_released() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_local_release_of_the_only_member_fails_no_request_and_can_be_undone() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

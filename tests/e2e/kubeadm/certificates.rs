@@ -4,6 +4,7 @@ use crate::support::objects::NAMESPACE;
 use crate::support::{Fixture, text_of};
 
 #[test]
+#[ignore = "needs a test bed"]
 fn an_external_ca_with_ecdsa_keys_in_another_directory_needs_a_client_certificate() {
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];

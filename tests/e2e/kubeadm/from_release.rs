@@ -17,6 +17,7 @@ const LIMIT: Duration = Duration::from_secs(900);
 const CRDS: usize = 1200;
 
 #[test]
+#[ignore = "needs a test bed"]
 fn the_release_ignores_the_files_of_format_3() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
     for (fixture, backups) in [("continuous", 1), ("encrypted", 0)] {
@@ -31,6 +32,7 @@ fn the_release_ignores_the_files_of_format_3() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
     let fixture = Fixture::kubeadm(3);
     let manifests = fixture.manifests();
@@ -45,6 +47,7 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 /// An upgrade replaces only a relay's worker, so this one keeps the release's supervisor, and the
 /// limits that it was started with.
 #[test]
+#[ignore = "needs a test bed"]
 fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     let fixture = Fixture::kubeadm(1);
     adopt_with_the_release(&fixture);

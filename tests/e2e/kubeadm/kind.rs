@@ -23,6 +23,7 @@ const REWRITTEN: [&str; 9] = [
 ];
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_node_comes_back_with_another_address() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

@@ -71,11 +71,13 @@ fn upgrade(count: u8) {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn three_nodes_go_from_1_33_to_1_34() {
     upgrade(3);
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn one_node_goes_from_1_33_to_1_34() {
     upgrade(1);
 }

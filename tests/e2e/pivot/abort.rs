@@ -22,6 +22,7 @@ fn phase(fixture: &Fixture) -> String {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
     let fixture = Fixture::with_crashing_operator();
     let verdict = fixture.under_witness(Some(3), light_load, || {

@@ -7,6 +7,7 @@ use crate::support::Fixture;
 use serde_json::Value;
 
 #[test]
+#[ignore = "needs a test bed"]
 fn bootkubes_own_request_makes_the_pivot() {
     let fixture = Fixture::relayed(3);
     let request = fixture.bed.layout.checkout.join("tests/fixtures/bootkube.json");

@@ -61,6 +61,7 @@ fn hold(role: Role, when: When, call: &str) -> Entry {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn all_nodes_lose_power_at_each_phase() {
     let fixture = Fixture::with_crashing_operator();
     let nodes = fixture.bed.options().all();
@@ -93,6 +94,7 @@ fn all_nodes_lose_power_at_each_phase() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn the_api_server_stops_at_each_phase() {
     let fixture = Fixture::with_crashing_operator();
     let node = fixture.bed.options().boot().unwrap();
@@ -125,6 +127,7 @@ fn the_api_server_stops_at_each_phase() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn boot_dies_around_each_join() {
     let fixture = Fixture::with_crashing_operator();
     let node = fixture.bed.options().boot().unwrap();
@@ -155,6 +158,7 @@ fn boot_dies_around_each_join() {
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
     let fixture = Fixture::with_crashing_operator();
     let before = |call| (Role::Controller, When::Before, call);

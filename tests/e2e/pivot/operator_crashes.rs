@@ -99,6 +99,7 @@ fn with_crashes(
 }
 
 #[test]
+#[ignore = "needs a test bed"]
 fn in_a_pivot_in_scaling_and_in_a_replacement() {
     let fixture = Fixture::with_crashing_operator();
     let planned = crashes(&CONTROLLER, &AGENT);

@@ -11,6 +11,7 @@ use crate::support::runbook::Runbook;
 const LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
+#[ignore = "needs a test bed"]
 fn all_machines_are_lost_and_the_pivot_is_repeated_from_a_backup() {
     let (fixture, copy) = with_backup(LIMIT);
     let on_node = fixture.bed.options().node(copy["node"].as_str().unwrap()).unwrap();

@@ -40,6 +40,7 @@ fn report(member: &EtcdMember, id: &str) -> Option<BackupReport> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
     let bed = Bed::up().await;
     let agent = bed.agent();
@@ -103,6 +104,7 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, Kubernetes and root"]
 async fn a_lower_retention_frees_space_for_the_next_backup() {
     let bed = Bed::up().await;
     let boot = bed.boot().await;

@@ -54,6 +54,7 @@ async fn two_voters(bed: &Bed) -> (Etcd, Etcd, BootDrain) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn boot_etcd_is_saved_drained_and_fenced_and_its_kill_needs_no_api() {
     let bed = Bed::up().await;
     let _agent = bed.agent();
@@ -157,6 +158,7 @@ async fn set_and_check_tombstone(bed: &Bed) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
     let bed = Bed::up().await;
     let _agent = bed.agent();
@@ -174,6 +176,7 @@ async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     let bed = Bed::up().await;
     let agent = bed.agent();

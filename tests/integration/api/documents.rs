@@ -17,6 +17,7 @@ fn objects(block: &Block) -> Vec<Value> {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
     let api = Api::up();
     api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);

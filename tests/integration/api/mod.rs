@@ -16,6 +16,7 @@ mod restore_schema;
 use harness::{Api, ROOT};
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn the_api_server_enforces_schemas_rbac_and_admission_policies() {
     let api = Api::up();
     api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);

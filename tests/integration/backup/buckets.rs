@@ -31,6 +31,7 @@ macro_rules! with_each_store {
     (@ $store:ident, $protocol:ident, $($test:ident),+) => {
         mod $store {
             $(#[tokio::test(flavor = "multi_thread")]
+            #[ignore = "needs an object store"]
             async fn $test() {
                 super::$test(super::Protocol::$protocol).await;
             })+
@@ -188,6 +189,7 @@ async fn a_prefix_may_have_any_printable_character(protocol: Protocol) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an object store"]
 async fn a_self_signed_store_is_trusted_for_its_own_name_while_its_certificate_is_valid() {
     let (mut server, bucket) = start_store(Protocol::S3).await;
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(server.path("tls.key")).unwrap())
@@ -527,6 +529,7 @@ async fn google_signs_for_its_own_host(bucket: &Bucket) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an object store and root"]
 async fn a_backup_to_a_full_store_fails_until_space_is_added() {
     let (server, bucket) = start_store(Protocol::S3).await;
     let disk = SmallDisk::mount(server.path("data").join(BUCKET), 30).unwrap();

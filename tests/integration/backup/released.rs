@@ -6,6 +6,7 @@ use crate::keeper::common::etcd_bin;
 use crate::ports;
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_backup_of_the_release_restores_into_an_etcd_that_serves_its_data() {
     let backups =
         std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-1/backups"))

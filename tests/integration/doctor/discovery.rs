@@ -6,6 +6,7 @@ use super::harness::{Cluster, doctor, operator, text};
 use crate::keeper::common::{Bed, other_etcd};
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_changed() {
     let mut cluster = Cluster::new(3, "https", &[]);
     let split = |flag: &String| {
@@ -57,6 +58,7 @@ fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_chan
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_user_of_etcds_own_authentication_can_diagnose() {
     let cluster = Cluster::start(1, &["--bcrypt-cost=4"]);
     let member = &cluster.members[0];
@@ -68,6 +70,7 @@ fn a_user_of_etcds_own_authentication_can_diagnose() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn the_etcd_of_debian_has_known_bugs() {
     let mut cluster = Cluster::new(1, "http", &[]);
     cluster.members[0].program = other_etcd("etcd-debian");

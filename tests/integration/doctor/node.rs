@@ -32,6 +32,7 @@ fn crash(member: &mut Member) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_etcd_that_does_not_start_is_explained_from_its_files_and_its_log() {
     let mut cluster = Cluster::new(1, "https", &[]);
     cluster.start_all();
@@ -75,6 +76,7 @@ fn an_etcd_that_does_not_start_is_explained_from_its_files_and_its_log() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
     let mut cluster = Cluster::start(3, &[]);
     let id = format!("{:x}", cluster.members[2].id());
@@ -101,6 +103,7 @@ fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
 }
 
 #[test]
+#[ignore = "needs etcd and root"]
 fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
     let mut cluster = Cluster::new(1, "https", &[]);
     let data = cluster.members[0].root.join("data");
@@ -139,6 +142,7 @@ fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_renewed_ca_is_a_finding_until_etcd_has_loaded_it() {
     let mut cluster = Cluster::new(1, "https", &[]);
     cluster.start_all();
@@ -158,6 +162,7 @@ fn a_renewed_ca_is_a_finding_until_etcd_has_loaded_it() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn the_etcd_of_an_application_is_not_taken_for_that_of_the_api_server() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];

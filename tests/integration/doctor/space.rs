@@ -9,6 +9,7 @@ fn reports(count: usize) -> impl Iterator<Item = String> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn one_command_makes_a_full_cluster_writable_and_loses_no_key() {
     let cluster = Cluster::start(3, &[QUOTA]);
     let member = &cluster.members[0];
@@ -27,6 +28,7 @@ fn one_command_makes_a_full_cluster_writable_and_loses_no_key() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn live_data_that_fills_the_quota_is_named_and_left_alone() {
     let cluster = Cluster::start(1, &[QUOTA]);
     let member = &cluster.members[0];
@@ -44,6 +46,7 @@ fn live_data_that_fills_the_quota_is_named_and_left_alone() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn unused_pages_are_freed_with_the_leader_last() {
     let cluster = Cluster::start(2, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());

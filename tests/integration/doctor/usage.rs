@@ -50,6 +50,7 @@ fn agrees_with_etcd(member: &Member) -> Value {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn the_totals_are_etcds_own_in_every_kind_of_file_and_no_value_is_printed() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
@@ -134,11 +135,13 @@ fn agrees_with(version: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_5_is_read_and_diagnosed() {
     agrees_with("etcd-3.5");
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_7_is_read_and_diagnosed() {
     agrees_with("etcd-3.7");
 }

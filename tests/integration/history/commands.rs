@@ -33,6 +33,7 @@ pub fn text(path: &Path) -> &str {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
     let (member, dir) = (&cluster.members[0], text(history.path()));
@@ -75,6 +76,7 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
 
 /// `FIXTURE=DIR` writes the files of a new format instead.
 #[test]
+#[ignore = "needs etcd"]
 fn the_continuous_backups_of_format_3_are_restored() {
     let fixtures = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3"));
     let key = fixtures.join("test-key.txt");

@@ -35,6 +35,7 @@ fn keygen(dir: &Path, name: &str, flags: &[&str]) -> (PathBuf, String) {
 }
 
 #[test]
+#[ignore = "needs etcd, age and zstd"]
 fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
     let (cluster, keys) = (Cluster::start(1, &[]), tempfile::tempdir().unwrap());
     let (url, state) = (&cluster.members[0].url, Writes::new().make(&cluster.members[0], 100));
@@ -74,6 +75,7 @@ fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     static MINUTES: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {

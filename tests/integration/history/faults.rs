@@ -53,6 +53,7 @@ impl SpaceCheck for Disk {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_disk() {
     let (mut cluster, history, mut writes) =
         (Cluster::start(3, &[]), History::new(), Writes::new());
@@ -87,6 +88,7 @@ fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_di
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
     let member = &cluster.members[0];
@@ -130,6 +132,7 @@ fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
     let (mut cluster, history, mut writes) =
         (Cluster::start(1, &[]), History::new(), Writes::new());
@@ -150,6 +153,7 @@ fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn old_segments_are_merged_and_the_window_moves_on() {
     static HOURS: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {
@@ -182,6 +186,7 @@ fn old_segments_are_merged_and_the_window_moves_on() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
     static HOURS: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {
@@ -214,6 +219,7 @@ fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn only_a_lasting_lack_of_space_shrinks_the_window() {
     static MINUTES: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {

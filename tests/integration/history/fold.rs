@@ -60,16 +60,19 @@ fn random_histories_are_folded(program: PathBuf) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_5_serves_each_moment() {
     random_histories_are_folded(other_etcd("etcd-3.5"));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_6_serves_each_moment() {
     random_histories_are_folded(etcd_bin("etcd"));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_7_serves_each_moment() {
     random_histories_are_folded(other_etcd("etcd-3.7"));
 }

@@ -59,21 +59,25 @@ fn a_deletion_is_found(program: PathBuf) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_5_serves_the_time_before_a_deletion() {
     a_deletion_is_found(other_etcd("etcd-3.5"));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_6_serves_the_time_before_a_deletion() {
     a_deletion_is_found(etcd_bin("etcd"));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn etcd_3_7_serves_the_time_before_a_deletion() {
     a_deletion_is_found(other_etcd("etcd-3.7"));
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
     let (history, dir) = (History::new(), tempfile::tempdir().unwrap());
     let [own, other] = ["own", "other"].map(|name| {

@@ -5,6 +5,7 @@ use etcd_operator_pki::Ca;
 use crate::install::harness::Shell;
 
 #[test]
+#[ignore = "needs openssl"]
 fn certificates_from_any_common_ca_pass_strict_verification() {
     let shell = Shell::new();
     for (generate, subject) in [
@@ -41,6 +42,7 @@ fn certificates_from_any_common_ca_pass_strict_verification() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn a_ca_of_version_1_signs_but_a_leaf_of_version_1_does_not() {
     let shell = Shell::new();
     shell

@@ -14,6 +14,7 @@ fn read(shell: &Shell, name: &str) -> String {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn every_common_format_is_converted_for_the_controller() {
     let shell = Shell::new();
     shell.make_ca("other");
@@ -69,6 +70,7 @@ fn every_common_format_is_converted_for_the_controller() {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn an_unusable_ca_is_rejected_with_advice() {
     let shell = Shell::new();
     shell.make_ca("ca");

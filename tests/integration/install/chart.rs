@@ -72,6 +72,7 @@ fn assert_same(left: &Objects, right: &Objects) {
 }
 
 #[test]
+#[ignore = "needs helm, kubectl and openssl"]
 fn command_chart_and_kustomization_are_equal_with_the_defaults() {
     let shell = Shell::new();
     shell.make_ca("ca");
@@ -85,6 +86,7 @@ fn command_chart_and_kustomization_are_equal_with_the_defaults() {
 }
 
 #[test]
+#[ignore = "needs helm, kubectl and openssl"]
 fn command_chart_and_kustomization_are_equal_with_changed_values() {
     let shell = Shell::new();
     shell.make_ca("ca");
@@ -142,6 +144,7 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
 }
 
 #[test]
+#[ignore = "needs helm"]
 fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
     let shell = Shell::new();
     template(&shell, "").fails(1, &["image.repository is required"]);
@@ -206,6 +209,7 @@ fn the_values_schema_has_every_setting_that_the_command_takes() {
 }
 
 #[test]
+#[ignore = "needs etcd, Kubernetes and helm"]
 fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     let cluster = Cluster::up();
     let helm = |flags: &str| {

@@ -5,6 +5,7 @@ use serde_json::json;
 use super::harness::{AGENT, CONTROLLER, Cluster, IMAGE, pair};
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn a_failed_check_or_a_dry_run_changes_nothing() {
     let cluster = Cluster::empty();
     cluster.install("").fails(2, &["--image is required"]);
@@ -51,6 +52,7 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     let cluster = Cluster::up();
     let stored = || pair(&cluster.get("kube-system", "secret/etcd-ca"));
@@ -83,6 +85,7 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn waiting_reports_why_the_operator_is_not_running() {
     let cluster = Cluster::up();
     let wait = || cluster.run("etcd-operator install --timeout 0");

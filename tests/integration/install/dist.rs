@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use super::harness::{IMAGE, ROOT, Shell, objects};
 
 #[test]
+#[ignore = "needs helm and jq"]
 fn the_release_files_agree_with_each_other() {
     let shell = Shell::new();
     let dist = |variables: &str| {

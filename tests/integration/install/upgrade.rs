@@ -16,6 +16,7 @@ fn granted_secrets(cluster: &Cluster, namespace: &str) -> Value {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
     let cluster = Cluster::up();
     let ns = "etcd-system";
@@ -70,6 +71,7 @@ fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn the_released_kustomization_is_upgraded_with_its_edits() {
     let cluster = Cluster::up();
     let ns = "kube-system";
@@ -118,6 +120,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn edits_that_would_be_misread_are_refused() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -148,6 +151,7 @@ fn edits_that_would_be_misread_are_refused() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn renewing_the_ca_keeps_the_other_trusted_cas() {
     let cluster = Cluster::up();
     cluster.shell.make_ca("clients");
@@ -165,6 +169,7 @@ fn renewing_the_ca_keeps_the_other_trusted_cas() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes"]
 fn the_data_directory_is_found_in_the_members_pods_when_all_else_is_deleted() {
     let cluster = Cluster::up();
     cluster.pretend_member_pod("/mnt/etcd");

@@ -41,6 +41,7 @@ fn assert_moved(bed: &Bed, node: &Node, id: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_etcd_that_runs_at_the_old_address_is_restarted_at_the_new_one() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
@@ -52,6 +53,7 @@ fn an_etcd_that_runs_at_the_old_address_is_restarted_at_the_new_one() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_stopped_member_starts_at_the_new_address_and_its_old_mark_still_applies() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");

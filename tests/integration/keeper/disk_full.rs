@@ -25,6 +25,7 @@ fn fill(filler: &Path) {
 }
 
 #[test]
+#[ignore = "needs etcd and root"]
 fn a_member_recovers_all_acknowledged_writes_once_there_is_free_space() {
     let bed = Bed::new();
     let at = bed.tmp.path().join("disk");

@@ -12,6 +12,7 @@ fn drain(id: &str) -> Option<OneShot> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -36,6 +37,7 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -48,6 +50,7 @@ fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -85,6 +88,7 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_drain_waits_until_the_others_can_do_without_this_member() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -109,6 +113,7 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -129,6 +134,7 @@ fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -154,6 +160,7 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn no_response_from_the_others_does_not_count_as_a_removal() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -166,6 +173,7 @@ fn no_response_from_the_others_does_not_count_as_a_removal() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn after_an_interrupted_drain_the_start_table_decides() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");

@@ -35,6 +35,7 @@ fn run_drill(node: &Node, id: &str) -> Result<Restored, String> {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_intact_backup_restores_with_all_its_keys_and_a_damaged_one_fails() {
     let bed = Bed::new();
     let node = bed.bootstrapped("cp1");

@@ -13,6 +13,7 @@ use rustix::process::Signal;
 use super::common::{self, Bed, Node, Plain, is_etcd, kill, port, wait_for};
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_killed_etcd_is_restarted() {
     let bed = Bed::with_boot();
     let node = bed.joined("cp1");
@@ -27,6 +28,7 @@ fn a_killed_etcd_is_restarted() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn data_wiped_under_a_running_etcd_never_joins_again() {
     let bed = Bed::with_boot();
     let node = bed.learner("cp1");
@@ -39,6 +41,7 @@ fn data_wiped_under_a_running_etcd_never_joins_again() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_missing_disk_is_waited_for_and_then_the_container_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -71,6 +74,7 @@ fn a_missing_disk_is_waited_for_and_then_the_container_exits() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_reinstalled_boot_etcd_does_not_make_a_member_count_as_removed() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -140,6 +144,7 @@ fn assert_own_listing_wins(bed: &Bed, node: &Node, cluster: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_frozen_keeper_does_not_touch_etcd() {
     let bed = Bed::new();
     let node = bed.bootstrapped("cp1");
@@ -157,6 +162,7 @@ fn a_frozen_keeper_does_not_touch_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn there_is_never_a_second_etcd_on_the_data() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -174,6 +180,7 @@ fn there_is_never_a_second_etcd_on_the_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_truncated_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -206,6 +213,7 @@ fn a_truncated_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn new_settings_restart_etcd_only_on_request() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -276,6 +284,7 @@ fn assert_no_needless_restart(node: &mut Node) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -306,6 +315,7 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn missing_certificates_are_named_and_waited_for() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -320,6 +330,7 @@ fn missing_certificates_are_named_and_waited_for() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_image_without_a_working_etcd_is_reported() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
@@ -338,6 +349,7 @@ fn an_image_without_a_working_etcd_is_reported() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn self_check_reports_what_it_would_decide_and_changes_nothing() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -353,6 +365,7 @@ fn self_check_reports_what_it_would_decide_and_changes_nothing() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn sigterm_stops_etcd_before_the_keeper_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -370,6 +383,7 @@ fn sigterm_stops_etcd_before_the_keeper_exits() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_first_start_waits_until_it_can_be_recorded() {
     let bed = Bed::with_boot();
     let boot = bed.boot().client.clone();

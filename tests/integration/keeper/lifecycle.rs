@@ -10,6 +10,7 @@ use etcd_operator_types::{ClusterId, KeeperPhase};
 use super::common::{self, Bed};
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_permission_bootstraps_one_cluster_with_the_predicted_ids() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -31,6 +32,7 @@ fn a_permission_bootstraps_one_cluster_with_the_predicted_ids() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
     let bed = Bed::with_boot();
     let node = bed.learner("cp1");
@@ -58,6 +60,7 @@ fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_member_joins_restarts_and_is_drained() {
     let bed = Bed::with_boot();
     let boot = bed.boot().client.clone();

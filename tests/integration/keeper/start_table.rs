@@ -25,6 +25,7 @@ fn segment(dir: &std::path::Path) -> std::path::PathBuf {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn without_a_quorum_the_keeper_waits_on_empty_foreign_or_damaged_data() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -54,6 +55,7 @@ fn without_a_quorum_the_keeper_waits_on_empty_foreign_or_damaged_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_listed_member_that_ran_here_and_lost_its_data_never_rejoins() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -76,6 +78,7 @@ fn a_listed_member_that_ran_here_and_lost_its_data_never_rejoins() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_listed_member_with_a_damaged_log_is_refused() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -90,6 +93,7 @@ fn a_listed_member_with_a_damaged_log_is_refused() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_listed_member_without_a_state_may_have_run_here_and_never_joins() {
     let bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -105,6 +109,7 @@ fn a_listed_member_without_a_state_may_have_run_here_and_never_joins() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
     let bed = Bed::with_boot();
     let other = Bed::with_boot();
@@ -118,6 +123,7 @@ fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_removed_member_never_runs_again_and_is_archived_only_on_request() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -145,6 +151,7 @@ fn a_removed_member_never_runs_again_and_is_archived_only_on_request() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_joins() {
     let bed = Bed::with_boot();
     let other = Bed::with_boot();
@@ -178,6 +185,7 @@ fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_join
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refused() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -191,6 +199,7 @@ fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refus
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_unlisted_member_waits_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -211,6 +220,7 @@ fn an_unlisted_member_waits_regardless_of_the_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn foreign_data_is_left_alone_until_a_member_is_added() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -234,6 +244,7 @@ fn bootstrap(id: &str) -> Permission {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_permission_is_used_once() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -248,6 +259,7 @@ fn a_permission_is_used_once() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_permission_that_is_older_than_the_state_permits_nothing() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
@@ -261,6 +273,7 @@ fn a_permission_that_is_older_than_the_state_permits_nothing() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
@@ -291,6 +304,7 @@ fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn without_an_order_nothing_starts_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.node("cp1");
@@ -301,6 +315,7 @@ fn without_an_order_nothing_starts_regardless_of_the_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_response_from_another_cluster_is_ignored() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -315,6 +330,7 @@ fn a_response_from_another_cluster_is_ignored() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_join_that_failed_before_there_was_a_log_is_retried_under_the_same_id() {
     let bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -341,6 +357,7 @@ fn a_join_that_failed_before_there_was_a_log_is_retried_under_the_same_id() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_peer_url_that_the_cluster_does_not_list_is_reported_before_etcd_starts() {
     let bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -358,6 +375,7 @@ fn a_peer_url_that_the_cluster_does_not_list_is_reported_before_etcd_starts() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn several_learners_join_at_once() {
     let bed = Bed::with_boot();
     let boot = bed.boot().client.clone();

@@ -11,6 +11,7 @@ use etcd_operator_types::MinorVersion;
 use super::common::{Bed, etcd_bin, plain_flags, port, wait_for};
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
     let mut bed = Bed::with_boot();
     let client = bed.boot().client.clone();
@@ -57,6 +58,7 @@ fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
     let bed = Bed::new();
     let pki = bed.tmp.path().join("pki");
@@ -79,6 +81,7 @@ fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_real_database_is_read_while_its_etcd_writes_it() {
     let mut bed = Bed::with_boot();
     let client = bed.boot().client.clone();

@@ -110,6 +110,7 @@ fn assert_refused(node: &Node, etcd: u32, old: &str, why: &str) {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_upgrade_keeps_etcd_running() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -161,6 +162,7 @@ fn an_upgrade_keeps_etcd_running() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -195,6 +197,7 @@ fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_self_check_times_out_and_does_not_delay_a_restart_of_etcd() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -241,6 +244,7 @@ fn a_self_check_times_out_and_does_not_delay_a_restart_of_etcd() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_binary_that_is_not_the_requested_one_is_not_run() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -262,6 +266,7 @@ fn a_binary_that_is_not_the_requested_one_is_not_run() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_keeper_that_dies_as_soon_as_it_runs_is_not_tried_again() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -279,6 +284,7 @@ fn a_keeper_that_dies_as_soon_as_it_runs_is_not_tried_again() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_keeper_that_cannot_take_over_rolls_back_in_place() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -305,6 +311,7 @@ fn a_keeper_that_cannot_take_over_rolls_back_in_place() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_power_loss_during_probation_starts_the_old_keeper() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -341,6 +348,7 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_keeper_whose_inherited_etcd_is_not_ready_is_neither_installed_nor_blamed() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -357,6 +365,7 @@ fn a_keeper_whose_inherited_etcd_is_not_ready_is_neither_installed_nor_blamed() 
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -382,6 +391,7 @@ fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_keeper_is_installed_only_if_the_api_server_is_served_as_before() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -402,6 +412,7 @@ async fn a_keeper_is_installed_only_if_the_api_server_is_served_as_before() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_upgrade_is_repeated_after_sigterm_during_probation() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -426,6 +437,7 @@ fn an_upgrade_is_repeated_after_sigterm_during_probation() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_etcd_that_dies_during_the_upgrade_is_restarted() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -453,6 +465,7 @@ fn an_etcd_that_dies_during_the_upgrade_is_restarted() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_waiting_keeper_is_upgraded_too() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");

@@ -78,6 +78,7 @@ fn last_segment(node: &Node) -> std::path::PathBuf {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
@@ -136,6 +137,7 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
 
 /// Otherwise `recover compare` would consider a log that has lost entries.
 #[test]
+#[ignore = "needs etcd"]
 fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
@@ -158,6 +160,7 @@ fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn without_a_quorum_a_member_starts_on_its_data() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
@@ -167,6 +170,7 @@ fn without_a_quorum_a_member_starts_on_its_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_foreign_or_malformed_mark_is_ignored() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");

@@ -123,6 +123,7 @@ fn verdict(files: &[&str]) -> Value {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();

@@ -61,6 +61,7 @@ fn certificates(node: &Node) -> [String; 4] {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn members_with_expired_certificates_recover_with_their_data() {
     let bed = Bed::new();
     let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
@@ -117,6 +118,7 @@ fn members_with_expired_certificates_recover_with_their_data() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn an_expired_ca_is_renewed_with_the_same_key() {
     let bed = Bed::new();
     let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
@@ -144,6 +146,7 @@ fn an_expired_ca_is_renewed_with_the_same_key() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn only_due_certificates_are_renewed_and_keep_their_addresses() {
     let bed = Bed::new();
     let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
@@ -188,6 +191,7 @@ fn only_due_certificates_are_renewed_and_keep_their_addresses() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn renewal_is_refused_if_the_certificates_would_be_unusable() {
     let bed = Bed::new();
     let (ca_key, ca_cert) =
@@ -228,6 +232,7 @@ fn renewal_is_refused_if_the_certificates_would_be_unusable() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_recovery_checks_its_preconditions_and_detects_a_concurrent_recovery() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));

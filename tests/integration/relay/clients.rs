@@ -9,6 +9,7 @@ use super::harness::{Relay, api_server, client, cluster, create, watching};
 use crate::keeper::common::{Bed, kill};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_relay_takes_more_connections_than_the_soft_limit_that_it_was_started_with() {
     raise_open_files_limit();
     let bed = Bed::new();
@@ -24,6 +25,7 @@ async fn a_relay_takes_more_connections_than_the_soft_limit_that_it_was_started_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn at_its_hard_limit_a_relay_refuses_new_clients_and_still_dials_the_members() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 1, &[]);
@@ -49,6 +51,7 @@ async fn at_its_hard_limit_a_relay_refuses_new_clients_and_still_dials_the_membe
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn an_api_server_counts_as_served_once_it_has_a_watch_and_has_written_on_its_port() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -72,6 +75,7 @@ async fn an_api_server_counts_as_served_once_it_has_a_watch_and_has_written_on_i
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn connections_outlive_a_takeover_unless_it_has_failed() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);

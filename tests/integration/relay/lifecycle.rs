@@ -21,6 +21,7 @@ fn cluster_id(bed: &Bed, member: &Member) -> String {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn install_refuses_a_taken_port_and_another_ca_and_changes_nothing_when_it_is_run_again() {
     let bed = Bed::new();
     let relay = Relay::new(&bed, "n0");
@@ -62,6 +63,7 @@ fn install_refuses_a_taken_port_and_another_ca_and_changes_nothing_when_it_is_ru
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_without_a_restart() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -97,6 +99,7 @@ fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_w
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
 async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_replaced() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
@@ -117,6 +120,7 @@ async fn a_cold_start_finds_the_members_from_the_disk_and_a_crashed_worker_is_re
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_relay_whose_port_is_still_held_by_its_predecessors_worker_waits_for_it() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -132,6 +136,7 @@ fn a_relay_whose_port_is_still_held_by_its_predecessors_worker_waits_for_it() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_worker_that_hangs_is_replaced() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -146,6 +151,7 @@ fn a_worker_that_hangs_is_replaced() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_new_binary_that_cannot_serve_a_client_does_not_replace_the_worker() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -164,6 +170,7 @@ fn a_new_binary_that_cannot_serve_a_client_does_not_replace_the_worker() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -197,6 +204,7 @@ fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
     let bed = Bed::new();
     let (mut old, new) = (cluster(&bed, 1, &[]), cluster(&bed, 1, &[]));
@@ -239,6 +247,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
 }
 
 #[test]
+#[ignore = "needs etcd"]
 fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     let bed = Bed::new();
     let mut member = cluster(&bed, 1, &[]).remove(0);

@@ -65,6 +65,7 @@ fn journal_lines(loopback: &Loopback) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn an_undisturbed_run_is_clean_and_covers_every_type() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
@@ -90,6 +91,7 @@ async fn an_undisturbed_run_is_clean_and_covers_every_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
@@ -113,6 +115,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;

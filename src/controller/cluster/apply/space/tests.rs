@@ -305,16 +305,19 @@ async fn recovers_from_nospace(what: &str) {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn real_etcd_3_5_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.5").await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn real_etcd_3_6_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd").await;
 }
 
 #[tokio::test]
+#[ignore = "needs etcd"]
 async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.7").await;
 }
