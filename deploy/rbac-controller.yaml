@@ -57,6 +57,10 @@ rules:
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups, etcdrestores]
     verbs: [get, list, watch]
+  # The default backup of a new datastore.
+  - apiGroups: [etcd.database.coreos.com]
+    resources: [etcdbackups]
+    verbs: [create]
   # To record the EtcdCluster of an EtcdBackup that names only endpoints.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdbackups]

@@ -1,14 +1,11 @@
-//! The continuous backup that a new datastore gets.
+//! The commands' part in the default backup, which the controller creates.
 
 use clap::Args;
-use etcd_operator_api::EtcdBackup;
-use kube::api::{DeleteParams, PostParams};
+use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_types::DefaultBackupPhase;
+use etcd_operator_types::names::{DEFAULT_BACKUP as NAME, MANAGED_BY};
+use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt as _};
-use serde_json::json;
-
-const NAME: &str = "default";
-/// Marks the EtcdBackup that a command has created, and that goes with its cluster.
-const LABEL: (&str, &str) = ("app.kubernetes.io/managed-by", "etcd-operator");
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DefaultBackup {
@@ -18,45 +15,40 @@ pub(crate) struct DefaultBackup {
 }
 
 impl DefaultBackup {
-    /// Creates it, unless the user has opted out or it exists. Returns what to tell the user. A failure
-    /// does not fail the command, whose own work is done.
-    pub(crate) async fn create(
-        &self,
-        client: Client,
-        namespace: &str,
-        cluster: &str,
-    ) -> Option<String> {
-        if self.no_default_backup {
+    /// `spec.defaultBackup`. Without the flag, the choice of an earlier run stays.
+    pub(crate) fn spec(&self) -> Option<bool> {
+        self.no_default_backup.then_some(false)
+    }
+
+    /// What to tell the user at the end of a pivot or an adoption.
+    pub(crate) async fn note(&self, api: &Api<EtcdCluster>, name: &str) -> Option<String> {
+        let cluster = api.get(name).await.ok()?;
+        if self.spec().or(cluster.spec.default_backup) == Some(false) {
             return None;
         }
-        let backup = json!({
-            "metadata": {"name": NAME, "labels": {LABEL.0: LABEL.1}},
-            "spec": {"clusterName": cluster, "continuous": {}},
-        });
-        let backup: EtcdBackup = serde_json::from_value(backup).ok()?;
-        let api = Api::namespaced(client, namespace);
-        Some(match api.create(&PostParams::default(), &backup).await {
-            Ok(created) if created.spec.continuous.is_some() => format!(
-                "Created the EtcdBackup {NAME}: the nodes record every change, and keep the last 24 \
-                 hours. See `kubectl etcd backups`."
+        Some(match cluster.status?.default_backup() {
+            Some(DefaultBackupPhase::Created) => {
+                format!("The cluster has the EtcdBackup {NAME}. See `kubectl etcd backups`.")
+            }
+            Some(DefaultBackupPhase::Pending) => format!(
+                "Warning: the EtcdBackup {NAME} was not created yet; see the Events of \
+                 EtcdCluster {name}"
             ),
-            Ok(_) => format!(
-                "Created the EtcdBackup {NAME}. This operator takes only one backup for it; upgrade it."
-            ),
-            Err(kube::Error::Api(status)) if status.code == 409 => return None,
-            Err(error) => format!(
-                "Warning: cannot create the EtcdBackup {NAME} ({error}); see {}",
+            None => format!(
+                "Warning: the operator has created no EtcdBackup. If `kubectl etcd backups` lists \
+                 none, see {}",
                 crate::links::BACKUP
             ),
         })
     }
 }
 
-/// Deletes the object, if a command has created it. Its files stay.
+/// Deletes the object, if the operator has created it. Its files stay.
 pub(crate) async fn delete(client: Client, namespace: &str) -> kube::Result<()> {
     let api = Api::<EtcdBackup>::namespaced(client, namespace);
-    let is_ours =
-        |backup: &EtcdBackup| backup.labels().get(LABEL.0).is_some_and(|it| it == LABEL.1);
+    let is_ours = |backup: &EtcdBackup| {
+        backup.labels().get(MANAGED_BY.0).is_some_and(|it| it == MANAGED_BY.1)
+    };
     if api.get_opt(NAME).await?.is_some_and(|backup| is_ours(&backup)) {
         api.delete(NAME, &DeleteParams::default()).await?;
     }

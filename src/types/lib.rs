@@ -14,7 +14,7 @@ mod version;
 
 pub use ids::{ClusterId, MemberId, NodeName};
 pub use keeper::{KeeperPhase, KeeperReason, Run};
-pub use phase::{AdoptionPhase, ClusterPhase, PivotPhase, RestorePhase};
+pub use phase::{AdoptionPhase, ClusterPhase, DefaultBackupPhase, PivotPhase, RestorePhase};
 pub use ports::Ports;
 pub use reason::{HoldReason, WaitFor};
 pub use size::Bytes;

@@ -9,6 +9,10 @@ pub const LEADER: &str = "etcd.database.coreos.com/leader";
 /// The annotation of an EtcdCluster that requests a defragmentation. Its value is an RFC 3339
 /// time: each member that was last defragmented before it is defragmented once.
 pub const DEFRAGMENT: &str = "etcd.database.coreos.com/defragment";
+/// The name of the continuous EtcdBackup that a new datastore gets.
+pub const DEFAULT_BACKUP: &str = "default";
+/// The label of that EtcdBackup, which tells it from a user's of the same name.
+pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "etcd-operator");
 /// The name of the Lease that the leading controller holds.
 pub const LEASE: &str = "etcd-operator";
 /// The annotation of an adopted EtcdCluster with the ID of a removed member that is to be replaced.

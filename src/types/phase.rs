@@ -75,3 +75,12 @@ pub enum AdoptionPhase {
     /// Nothing of the operator runs on the nodes.
     Released,
 }
+
+/// `status.defaultBackup` of an EtcdCluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Display, EnumString)]
+pub enum DefaultBackupPhase {
+    /// The EtcdBackup will be created once the pivot or the adoption is complete.
+    Pending,
+    /// It was created, and is not created again.
+    Created,
+}

@@ -165,6 +165,11 @@ pub struct EtcdClusterSpec {
     /// TLS configuration of the cluster.
     #[serde(default, rename = "TLS", skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsPolicy>,
+    /// Whether the operator creates the continuous EtcdBackup `default` on the nodes. If unset, it
+    /// does at the end of a pivot or an adoption; true also asks for it in an existing datastore.
+    /// It is created only once, and false does not delete it. Ignored for a standalone cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_backup: Option<bool>,
     /// Encrypts the backups that are taken from now on: those of all EtcdBackups, and those that
     /// the operator takes before a change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -195,6 +200,7 @@ impl Default for EtcdClusterSpec {
             kubeadm: None,
             first_port,
             tls,
+            default_backup: None,
             backup_encryption: None,
             backup,
             restore,
@@ -211,6 +217,7 @@ impl EtcdClusterSpec {
         [
             ("spec.version", self.kubeadm.is_some() && self.version != default_version()),
             ("spec.repository", self.kubeadm.is_some() && !self.repository.is_empty()),
+            ("spec.defaultBackup", self.default_backup == Some(true) && !self.is_datastore()),
             ("spec.backup", self.backup.is_some()),
             ("spec.restore", self.restore.is_some()),
             ("spec.TLS.static", tls.static_.is_some()),

@@ -1,6 +1,6 @@
 //! The status of an EtcdCluster.
 
-use etcd_operator_types::{ClusterPhase, PivotPhase};
+use etcd_operator_types::{ClusterPhase, DefaultBackupPhase, PivotPhase};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -69,6 +69,10 @@ pub struct EtcdClusterStatus {
     /// Progress of the adoption. Set only with `spec.kubeadm`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubeadm: Option<AdoptionStatus>,
+    /// State of the EtcdBackup `default`: Pending or Created. It stays Created if the EtcdBackup is
+    /// deleted. Absent if the operator is not going to create one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub default_backup: Option<String>,
     /// The EtcdRestore in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
@@ -99,6 +103,12 @@ impl EtcdClusterStatus {
     #[must_use]
     pub fn phase(&self) -> Option<ClusterPhase> {
         self.phase.parse().ok()
+    }
+
+    /// The state of the default backup. One from a newer release counts as created.
+    #[must_use]
+    pub fn default_backup(&self) -> Option<DefaultBackupPhase> {
+        Some(self.default_backup.as_ref()?.parse().unwrap_or(DefaultBackupPhase::Created))
     }
 
     /// Whether the pivot's preflight checks have passed.

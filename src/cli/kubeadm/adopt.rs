@@ -137,7 +137,7 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     let status = follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await?;
     if is_new
         && !args.check
-        && let Some(note) = args.backup.create(client, &desired.namespace, &desired.cluster).await
+        && let Some(note) = args.backup.note(&api, &desired.cluster).await
     {
         say!("{note}");
     }
@@ -282,6 +282,9 @@ impl AdoptArgs {
             if backup_encryption.is_some() {
                 objects::set(&mut patch, "/spec/backupEncryption", json!(backup_encryption));
             }
+            if let Some(wanted) = self.backup.spec() {
+                objects::set(&mut patch, "/spec/defaultBackup", wanted);
+            }
             api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
@@ -289,6 +292,7 @@ impl AdoptArgs {
                 size,
                 kubeadm: Some(kubeadm),
                 backup_encryption,
+                default_backup: self.backup.spec(),
                 ..EtcdClusterSpec::default()
             };
             api.create(&PostParams::default(), &EtcdCluster::new(name, spec)).await

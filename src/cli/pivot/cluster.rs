@@ -63,6 +63,10 @@ async fn update(
         // removed, but the new generation makes the controller write a fresh status.
         patch(api, &args.name, json!({"holdBootRemoval": true})).await.map_err(api_error)?;
     }
+    if let Some(wanted) = args.backup.spec() {
+        let patch = Patch::Merge(json!({"spec": {"defaultBackup": wanted}}));
+        api.patch(&args.name, &PatchParams::default(), &patch).await.map_err(api_error)?;
+    }
     // Resume after a timeout or a check.
     let mut hosted =
         json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
@@ -202,6 +206,7 @@ fn new_cluster(args: &PivotArgs, endpoint: &str) -> EtcdCluster {
         version: args.etcd_version.clone().unwrap_or_else(default_version),
         repository: args.repository.clone().unwrap_or_default(),
         self_hosted: Some(hosted),
+        default_backup: args.backup.spec(),
         tls: ca.map(|ca| TlsPolicy { ca: Some(ca), static_: None }),
         ..EtcdClusterSpec::default()
     };

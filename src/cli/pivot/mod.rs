@@ -77,9 +77,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     reporter.close(&outcome);
     let is_new =
         matches!(outcome, Outcome::Done { .. }) && args.goal() == Goal::Pivot && !was_pivoted;
-    if is_new
-        && let Some(note) = args.backup.create(servers.client(), &args.namespace, &args.name).await
-    {
+    if is_new && let Some(note) = args.backup.note(&api, &args.name).await {
         reporter.note(&note);
     }
     if args.check {

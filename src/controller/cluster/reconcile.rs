@@ -84,11 +84,13 @@ async fn run(
 }
 
 /// The status is written before the step, because a step may take the API down for a moment.
-async fn next_step(context: &Context, view: &View, state: &mut ClusterState) -> Result<End> {
+async fn next_step(context: &Context, view: &mut View, state: &mut ClusterState) -> Result<End> {
     let observed = observe::observed(context, view, state);
     let decision = Decision::of(&observed);
     tracing::debug!(plan = ?decision.plan, "planned");
     resources::apply(context, view, &mut state.published, &mut state.reported).await;
+    view.status.default_backup =
+        apply::default_backup::run(context, view, &mut state.reported, &observed, &decision).await;
     apply::ownership::yield_if_cut_off(context, view, &mut state.lifecycle);
     let written = status::report(context, view, state, &observed, &decision).await?;
     apply::preflight::repeat(context, view, &mut state.pivot.attempt, &observed.preflight).await?;

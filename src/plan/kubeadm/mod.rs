@@ -53,6 +53,16 @@ pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
     })
 }
 
+/// Whether no takeover was requested, and kubeadm's pods are known to run all members.
+pub(crate) fn is_untouched(o: &Observed) -> bool {
+    o.kubeadm.as_ref().is_some_and(|kubeadm| {
+        !kubeadm.has_begun()
+            && !kubeadm.nodes.is_empty()
+            && kubeadm.nodes.iter().all(|node| node.state.is_run_by_kubeadm())
+            && o.seats.iter().all(|seat| kubeadm.node(&seat.node).is_some())
+    })
+}
+
 /// A member in kubeadm's pod is not defragmented, because its API server has no relay that would
 /// avoid it meanwhile.
 pub(crate) fn defragment(o: &Observed, members: &[ListedMember]) -> Option<Plan> {

@@ -4,6 +4,7 @@ pub(super) mod alarm;
 mod boot;
 pub(super) mod certificates;
 pub(super) mod confirm;
+pub(super) mod default_backup;
 pub(super) mod deletion;
 mod drain;
 mod etcd;

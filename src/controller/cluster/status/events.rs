@@ -131,6 +131,19 @@ pub(crate) async fn not_applied(
     let note = format!(
         "{error}; {consequence}an EtcdCluster {subject} needs permissions for {what}{place}"
     );
+    warn_once(context, view, last, reason, note).await;
+}
+
+pub(crate) async fn no_default_backup(
+    context: &Context,
+    view: &View,
+    reported: &mut Reported,
+    why: String,
+) {
+    warn_once(context, view, &mut reported.backup_error, "DefaultBackupNotCreated", why).await;
+}
+
+async fn warn_once(context: &Context, view: &View, last: &mut String, reason: &str, note: String) {
     if *last != note {
         last.clone_from(&note);
         tracing::warn!("{note}");

@@ -1,0 +1,53 @@
+//! When a datastore gets its default backup.
+//!
+//! The status records that the backup is due before the pivot or the adoption begins. A cluster
+//! that an earlier release set up, or whose EtcdCluster was re-created, is never seen in that
+//! stage, so it gets none.
+
+use etcd_operator_types::{AdoptionPhase, DefaultBackupPhase, PivotPhase};
+
+use crate::{Decision, Observed, kubeadm};
+
+/// What the rule needs beside the cluster's observation.
+#[derive(Clone, Copy, Debug)]
+pub struct Facts {
+    /// `spec.defaultBackup`.
+    pub wanted: Option<bool>,
+    /// `status.defaultBackup`.
+    pub recorded: Option<DefaultBackupPhase>,
+    /// Whether the data comes from a restore or a recovery, and so has had its EtcdBackups.
+    pub is_restored: bool,
+}
+
+/// What to do about the default backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// Leave the status as it is.
+    Keep,
+    /// Record that the backup is due.
+    RecordPending,
+    /// Record that it is not due.
+    Decline,
+    /// Create the EtcdBackup, and record that.
+    Create,
+}
+
+/// Decides in the same reconcile as `decision`, so that the EtcdBackup exists when the status says
+/// that the pivot or the adoption is complete.
+#[must_use]
+pub fn decide(facts: Facts, o: &Observed, decision: &Decision) -> Action {
+    let (is_new, is_complete) = match kubeadm::phase(o, &decision.plan) {
+        Some(phase) => (kubeadm::is_untouched(o), phase == AdoptionPhase::Adopted),
+        None => (
+            o.seats.is_empty() && decision.pivot_phase == Some(PivotPhase::Preparing),
+            matches!(decision.pivot_phase, Some(PivotPhase::Complete | PivotPhase::BootKept)),
+        ),
+    };
+    match (facts.recorded, facts.wanted) {
+        (Some(DefaultBackupPhase::Created), _) => Action::Keep,
+        (_, Some(false)) => Action::Decline,
+        (None, None) if !is_new || facts.is_restored => Action::Keep,
+        _ if is_complete && !o.spec.paused => Action::Create,
+        _ => Action::RecordPending,
+    }
+}
