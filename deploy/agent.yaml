@@ -28,7 +28,14 @@ spec:
       # The agent finds boot etcd's process and signals it.
       hostPID: true
       nodeSelector:
-        node-role.kubernetes.io/control-plane: ""
+        kubernetes.io/os: linux
+      affinity:
+        # Unlike a node selector, this matches any value of the label.
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: node-role.kubernetes.io/control-plane, operator: Exists}
       tolerations:
         - operator: Exists
       containers:

@@ -31,12 +31,18 @@ spec:
       hostNetwork: true
       dnsPolicy: Default
       nodeSelector:
-        node-role.kubernetes.io/control-plane: ""
+        kubernetes.io/os: linux
       tolerations:
         # The first matching toleration applies. Both replicas may be on a failed node, so they must be evicted from it.
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 60}
         - operator: Exists
       affinity:
+        # Unlike a node selector, this matches any value of the label.
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+              - matchExpressions:
+                  - {key: node-role.kubernetes.io/control-plane, operator: Exists}
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100

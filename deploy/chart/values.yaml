@@ -41,6 +41,7 @@ controller:
   resources: {}
 agent:
   resources: {}
+  # Replaces the default, which is the control-plane nodes.
   nodeSelector: {}
   # For example spc_t.
   seLinuxType: ""

@@ -170,10 +170,13 @@ fn selectors(cluster: &EtcdCluster) -> Vec<String> {
     std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain(own).collect()
 }
 
-/// The cluster's node selector, as `key=value,…`.
+/// The cluster's node selector, as `key,key=value,…`.
 pub(crate) fn selector(cluster: &EtcdCluster) -> String {
-    let labels = cluster.spec.node_selector();
-    labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
+    let terms = cluster.spec.node_selector().into_iter().map(|(key, value)| match value {
+        Some(value) => format!("{key}={value}"),
+        None => key,
+    });
+    Vec::from_iter(terms).join(",")
 }
 
 async fn follow(api: Api<Node>, selector: String, shared: Arc<Mutex<Option<ByName>>>) {

@@ -59,6 +59,7 @@ Each takes a list of the root context and the object.
 {{- end -}}
 {{- with $values.agent.nodeSelector -}}
   {{- $_ := set $pod "nodeSelector" . -}}
+  {{- $_ = unset $pod "affinity" -}}
 {{- end -}}
 {{- with $values.agent.seLinuxType -}}
   {{- $_ := set $container.securityContext "seLinuxOptions" (dict "type" .) -}}

@@ -20,7 +20,8 @@ pub struct PodPolicy {
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
     /// Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
-    /// `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`.
+    /// `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`, for
+    /// which the empty value matches any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
     /// Compute resources of the etcd container.

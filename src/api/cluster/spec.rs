@@ -272,21 +272,29 @@ impl EtcdClusterSpec {
             .map_or(DEFAULT_CA_SECRET, |ca| &ca.secret_name)
     }
 
-    /// The labels that a node must have. The former name of the control-plane label is translated.
+    /// The labels that a node must have, where `None` matches any value. Installers disagree on the
+    /// name and the value of the control-plane label, so those are translated.
     #[must_use]
-    pub fn node_selector(&self) -> BTreeMap<String, String> {
+    pub fn node_selector(&self) -> BTreeMap<String, Option<String>> {
         let wanted = self.pod.as_ref().map(|p| p.node_selector.clone()).unwrap_or_default();
         if wanted.is_empty() {
-            return BTreeMap::from([(CONTROL_PLANE_LABEL.to_owned(), String::new())]);
+            return BTreeMap::from([(CONTROL_PLANE_LABEL.to_owned(), None)]);
         }
-        let translate = |key: String| {
-            if key == "node-role.kubernetes.io/master" {
-                CONTROL_PLANE_LABEL.to_owned()
-            } else {
-                key
+        let translate = |(key, value): (String, String)| match key.as_str() {
+            CONTROL_PLANE_LABEL | "node-role.kubernetes.io/master" => {
+                (CONTROL_PLANE_LABEL.to_owned(), Some(value).filter(|value| !value.is_empty()))
             }
+            _ => (key, Some(value)),
         };
-        wanted.into_iter().map(|(key, value)| (translate(key), value)).collect()
+        wanted.into_iter().map(translate).collect()
+    }
+
+    /// Whether a node with these labels may run a member.
+    #[must_use]
+    pub fn selects(&self, labels: &BTreeMap<String, String>) -> bool {
+        self.node_selector().iter().all(|(key, wanted)| {
+            labels.get(key).is_some_and(|value| wanted.as_ref().is_none_or(|it| it == value))
+        })
     }
 }
 
@@ -377,3 +385,29 @@ pub const DEFAULT_REPOSITORY: &str = "registry.k8s.io/etcd";
 
 /// The default of `spec.TLS.ca.secretName`.
 pub const DEFAULT_CA_SECRET: &str = "etcd-ca";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn any_value_of_the_control_plane_label_counts() {
+        for (selector, labels, is_selected) in [
+            (json!({}), json!({CONTROL_PLANE_LABEL: "true"}), true),
+            (json!({}), json!({"worker": ""}), false),
+            (
+                json!({"node-role.kubernetes.io/master": ""}),
+                json!({CONTROL_PLANE_LABEL: "1"}),
+                true,
+            ),
+            (json!({CONTROL_PLANE_LABEL: "a"}), json!({CONTROL_PLANE_LABEL: "b"}), false),
+            (json!({"etcd": ""}), json!({"etcd": "no"}), false),
+        ] {
+            let spec: EtcdClusterSpec =
+                from_value(json!({"pod": {"nodeSelector": selector}})).unwrap();
+            assert_eq!(spec.selects(&from_value(labels).unwrap()), is_selected, "{selector}");
+        }
+    }
+}

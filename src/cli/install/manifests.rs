@@ -14,7 +14,7 @@ use super::names::{
     POD_SECURITY_LABEL, PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE, VOLUMES,
 };
 use super::objects::{Cleanup, Id, items, items_mut, set, strings, text};
-use super::settings;
+use super::{scheduling, settings};
 
 const CRDS: [&str; 4] = [
     include_str!("../../../crds/etcdbackups.yaml"),
@@ -33,8 +33,7 @@ const WORKLOADS: [&str; 2] =
 
 /// Fields of a workload that keep their installed value. Server-side apply also keeps what others
 /// have added to maps and keyed lists, and resets every other field that the manifests set.
-const KEPT_FIELDS: [&str; 6] = [
-    "/spec/template/spec/nodeSelector",
+const KEPT_FIELDS: [&str; 5] = [
     "/spec/template/spec/tolerations",
     "/spec/template/spec/imagePullSecrets",
     ARGS,
@@ -228,6 +227,7 @@ fn customize_protection(policy: &mut Value, desired: &Desired) {
 }
 
 fn customize_workload(workload: &mut Value, desired: &Desired, installed: Option<&Value>) {
+    installed.into_iter().for_each(|installed| scheduling::keep_nodes(workload, installed));
     for field in KEPT_FIELDS {
         if let Some(value) = installed.and_then(|installed| installed.pointer(field)) {
             set(workload, field, value.clone());

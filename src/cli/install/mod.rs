@@ -18,6 +18,7 @@ mod names;
 pub(crate) mod objects;
 pub(crate) mod paths;
 pub(crate) mod rollout;
+pub(crate) mod scheduling;
 pub(crate) mod settings;
 pub mod uninstall;
 

@@ -1,5 +1,6 @@
 //! Waits until the operator runs, and explains why it does not.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
@@ -12,9 +13,9 @@ use kube::{Api, Client, ResourceExt as _};
 
 use super::error::{InstallError, describe};
 use super::installed::CONTROL_PLANE_LABEL;
-use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
+use super::{manifests, scheduling};
 use crate::output::{count, errln};
 use crate::progress::Follower;
 
@@ -57,13 +58,17 @@ pub(super) async fn operator_running(
     timeout: Duration,
 ) -> Result<String, InstallError> {
     let mut follower = Follower::new(timeout).printing(|_, text| errln!("Still waiting: {text}"));
+    let mut reported = BTreeSet::new();
     loop {
         let requested = clock::instant();
         let state = State::read(client, namespace).await;
         let took = requested.elapsed();
         match &state {
             Ok(state) if state.is_running() => return Ok(state.summary()),
-            Ok(_) => {}
+            Ok(state) => {
+                let new = state.unschedulable().filter(|it| reported.insert(it.clone()));
+                new.for_each(|problem| follower.print(&problem));
+            }
             // The API may be restarting.
             Err(_) => follower.back_off(),
         }
@@ -104,9 +109,7 @@ impl State {
             nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
-        let ours =
-            format!("app.kubernetes.io/name=etcd-operator,{COMPONENT_LABEL} in (controller,agent)");
-        let ours = ListParams::default().labels(&ours);
+        let ours = ListParams::default().labels(scheduling::OPERATOR_PODS);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -125,6 +128,16 @@ impl State {
 
     fn is_running(&self) -> bool {
         self.pending_rollouts().is_empty() && self.pods.iter().all(is_ready) && self.has_leader()
+    }
+
+    /// A DaemonSet that matches no node has no pod, so the scheduler says nothing about it.
+    fn unschedulable(&self) -> impl Iterator<Item = String> {
+        let status = self.agent.status.clone().unwrap_or_default();
+        let has_no_node = status.observed_generation == self.agent.metadata.generation
+            && status.desired_number_scheduled == 0;
+        self.pods.iter().filter_map(scheduling::failure).chain(has_no_node.then(|| {
+            format!("DaemonSet {AGENT} matches no node; check its nodeSelector, affinity and tolerations")
+        }))
     }
 
     fn has_leader(&self) -> bool {
@@ -179,7 +192,9 @@ impl State {
 
     async fn problems(&self, client: &Client, namespace: &str) -> Vec<String> {
         let mut problems = self.pending_rollouts();
-        for pod in self.pods.iter().filter(|pod| !is_ready(pod)) {
+        problems.extend(self.unschedulable());
+        for pod in self.pods.iter().filter(|it| !is_ready(it) && scheduling::failure(it).is_none())
+        {
             let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
             let why = why_not_ready(client, namespace, pod).await;
             problems.push(format!("pod {}{place}: {why}", pod.name_any()));

@@ -17,6 +17,7 @@ mod view;
 mod watch;
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -25,8 +26,10 @@ use std::time::Duration;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
+use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 
+use crate::install::scheduling;
 use crate::progress::screen::{Screen, redraw};
 use crate::runtime;
 pub use args::PivotArgs;
@@ -41,6 +44,8 @@ use watch::Watch;
 
 /// How often the EtcdMembers are listed.
 const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
+/// How often the operator's pods without a node are listed.
+const LIST_PODS_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs the command.
 #[must_use]
@@ -56,6 +61,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     let servers = ApiServers::connect(&args.api.clone().into()).await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
+    let pods: Api<Pod> = Api::namespaced(servers.client(), &args.namespace);
     let (generation, was_pivoted) = cluster::create_or_update(&api, &args).await?;
     let (reporter, stops_boot) = (&Reporter::start(&args, &screen, generation), &Cell::new(false));
     let watch = Watch {
@@ -72,6 +78,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         outcome = watch.run() => outcome,
         () = interrupted(stops_boot, reporter) => Outcome::Interrupted,
         never = list_members(&members, &args.name, reporter) => match never {},
+        never = report_unschedulable(&pods, reporter) => match never {},
         never = redraw(|| reporter.draw()) => match never {},
     };
     reporter.close(&outcome);
@@ -114,5 +121,18 @@ async fn list_members(api: &Api<EtcdMember>, cluster: &str, reporter: &Reporter<
             reporter.set_members(members);
         }
         clock::sleep(LIST_MEMBERS_EVERY).await;
+    }
+}
+
+/// A controller that has no node cannot say so in the status.
+async fn report_unschedulable(pods: &Api<Pod>, reporter: &Reporter<'_>) -> Infallible {
+    let mut reported = BTreeSet::new();
+    loop {
+        for failure in scheduling::failures(pods, scheduling::OPERATOR_PODS).await {
+            if reported.insert(failure.clone()) {
+                reporter.note(&format!("Warning: {failure}"));
+            }
+        }
+        clock::sleep(LIST_PODS_EVERY).await;
     }
 }

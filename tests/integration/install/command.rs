@@ -132,6 +132,31 @@ fn waiting_reports_why_the_operator_is_not_running() {
     );
 }
 
+#[test]
+#[ignore = "needs etcd and kube-apiserver"]
+fn a_pod_that_cannot_be_scheduled_is_reported_at_once() {
+    let cluster = Cluster::up();
+    cluster.first_install("").ok();
+    let mut pod = cluster.get("kube-system", CONTROLLER)["spec"]["template"].take();
+    (pod["apiVersion"], pod["kind"]) = (json!("v1"), json!("Pod"));
+    (pod["metadata"]["name"], pod["metadata"]["namespace"]) = (json!("c"), json!("kube-system"));
+    cluster.create(&pod);
+    // The test stands in for the scheduler and the controller manager.
+    let why = "0/2 nodes are available: 2 Insufficient cpu.";
+    let condition = json!({"type": "PodScheduled", "status": "False", "message": why});
+    cluster.set_status("kube-system", "pod/c", &json!({"conditions": [condition]}));
+    cluster.set_status("kube-system", AGENT, &json!({"observedGeneration": 1}));
+
+    let expected = format!("pod c cannot be scheduled: {why}");
+    // This line comes from the first poll, and not from the timeout.
+    let progress = format!("Still waiting: {expected}");
+    cluster.run("etcd-operator install --timeout 0").fails(4, &[&progress, "matches no node"]);
+    for command in ["pivot --boot-endpoint https://192.0.2.1:12379 --timeout 10", "ctl status"] {
+        let run = cluster.run(&format!("etcd-operator {command}"));
+        assert!(format!("{run:?}").contains(&expected), "{run:?}");
+    }
+}
+
 fn pretend_failing_pods(cluster: &Cluster) {
     let status = |object: &str, status| cluster.set_status("kube-system", object, &status);
     // The agent's node does not exist, so the API server has no kubelet to ask for its log.

@@ -19,6 +19,7 @@ use super::format::print_json;
 use super::lease::{self, Leadership};
 use super::session::{Session, cluster_selector};
 use super::verdict::Verdict;
+use crate::install::scheduling;
 use crate::output::{Format, Output, print, printable};
 use overview::Observed;
 
@@ -77,5 +78,6 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         Leadership::Held => lag::lags(session, &cluster.name_any()).await,
         Leadership::Vacant { .. } => BTreeMap::new(),
     };
-    Ok(Observed { cluster, members, backups, leadership, lags, now: clock::now() })
+    let unschedulable = scheduling::failures(&session.api(), scheduling::ALL_PODS).await;
+    Ok(Observed { cluster, members, backups, leadership, lags, unschedulable, now: clock::now() })
 }

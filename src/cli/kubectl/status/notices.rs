@@ -53,6 +53,10 @@ pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> V
     others.filter(is_unhealthy).map(notice).collect()
 }
 
+pub(super) fn unschedulable(message: String) -> Notice {
+    Notice { subject: "scheduler".into(), reason: String::new(), message }
+}
+
 /// The problems that a member's agent and keeper report.
 pub(super) fn agent_and_keeper(member: &EtcdMember) -> Vec<Notice> {
     let Some(status) = &member.status else { return Vec::new() };

@@ -24,6 +24,8 @@ pub(super) struct Observed {
     pub(super) backups: Vec<EtcdBackup>,
     pub(super) leadership: Leadership,
     pub(super) lags: BTreeMap<String, u64>,
+    /// The scheduler's reason for each of the operator's pods that has no node.
+    pub(super) unschedulable: Vec<String>,
     pub(super) now: Timestamp,
 }
 
@@ -100,6 +102,7 @@ impl Observed {
         let certificates = self.certificates();
         let backup = self.newest_backup();
         let mut notices = notices::conditions(&status, &message);
+        notices.extend(self.unschedulable.iter().cloned().map(notices::unschedulable));
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));

@@ -67,7 +67,7 @@ fn agent<'a>(member: &'a EtcdMember, id: &str) -> Agent<'a> {
 }
 
 pub(super) fn is_selected(cluster: &EtcdCluster, node: &Node) -> bool {
-    cluster.spec.node_selector().iter().all(|(key, value)| node.labels().get(key) == Some(value))
+    cluster.spec.selects(node.labels())
 }
 
 fn cluster(view: &View) -> ClusterFacts<'_> {

@@ -139,6 +139,7 @@ fn overview(
     leadership: Leadership,
 ) -> Overview {
     Observed {
+        unschedulable: Vec::new(),
         cluster: serde_json::from_value(cluster(status)).unwrap(),
         members: members
             .into_iter()
