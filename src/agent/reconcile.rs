@@ -145,7 +145,7 @@ impl Reconciler {
 
     /// Starts the tasks that the spec requests, and reports those that have finished. Restores and
     /// drills follow files on the node, so they are among the steps that use the disk.
-    fn run_tasks(&self, context: &MemberContext, report: &mut Report) {
+    fn run_tasks(&mut self, context: &MemberContext, report: &mut Report) {
         let tasks = &self.tasks;
         let snapshot = snapshot::reconcile(context, &tasks.snapshot);
         if let Some(spec) = &context.member.spec.boot {

@@ -89,19 +89,15 @@ pub(crate) fn provision(context: &MemberContext, inputs: &Inputs, report: &mut R
 /// The tasks that only a kubeadm node has.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    takeover: Task<()>,
+    takeovers: takeover::Takeovers,
     archive: Task<()>,
 }
 
 impl Tasks {
     /// Does nothing unless [`provision`] has reported that the operator's files are installed.
-    pub(crate) fn reconcile(&self, context: &MemberContext, status: &mut EtcdMemberStatus) {
+    pub(crate) fn reconcile(&mut self, context: &MemberContext, status: &mut EtcdMemberStatus) {
         let Some(status) = status.kubeadm.as_mut().filter(|it| it.installed) else { return };
-        // If the keeper has given up on a takeover, the agent's error is the better explanation.
-        let failure = takeover::reconcile(context, &self.takeover);
-        if let Some(why) = failure.filter(|_| !status.failure.is_empty()) {
-            status.failure = why;
-        }
+        self.takeovers.reconcile(context, status);
         archive::reconcile(context, &self.archive);
     }
 }

@@ -4,6 +4,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use etcd_operator_api::member::KubeadmStatus;
 use etcd_operator_client::clock;
 use etcd_operator_node::contract::Takeover;
 use etcd_operator_types::{KeeperReason, Timestamp};
@@ -27,6 +28,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(16);
 /// The delay from the closing of the listeners to SIGKILL, in which the requests in flight finish.
 /// etcd would keep its watches open for 7 s more.
 const KILL_DELAY: Duration = Duration::from_millis(400);
+/// After so many requests in a row have met an obstacle, it is not put down to a busy machine.
+const ATTEMPTS: u32 = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why kubeadm's etcd was not stopped.
@@ -46,19 +49,51 @@ enum TakeoverError {
     Quorum(#[from] RestartBlocked),
     #[error("{0} processes look like kubeadm's etcd")]
     Processes(usize),
-    #[error("the keeper is no longer waiting")]
-    KeeperNotWaiting,
     #[error("cannot signal etcd: {0}; the agent needs hostPID and the capability KILL")]
     Signal(#[from] std::io::Error),
 }
 
-/// Starts the takeover if the keeper is waiting for it. Returns why the last attempt failed.
-pub(super) fn reconcile(context: &MemberContext, task: &Task<()>) -> Option<String> {
-    let id = &context.active_seat()?.order.adopt.as_ref()?.id;
-    if is_keeper_waiting(context) {
-        task.run(context, id, stop_etcd(context.clone()));
+/// The takeovers on this node. The controller repeats one that ends without a failure.
+#[derive(Default)]
+pub(super) struct Takeovers {
+    task: Task<()>,
+    obstacles: Obstacles,
+}
+
+impl Takeovers {
+    /// Starts the takeover if the keeper is waiting for it, and reports why it has failed.
+    pub(super) fn reconcile(&mut self, context: &MemberContext, status: &mut KubeadmStatus) {
+        let Some(request) = context.active_seat().and_then(|it| it.order.adopt.as_ref()) else {
+            return;
+        };
+        if is_keeper_waiting(context) {
+            self.task.run(context, &request.id, stop_etcd(context.clone()));
+        }
+        if let Some(outcome) = self.task.outcome(&request.id) {
+            self.obstacles.report(&request.id, outcome, status);
+        }
     }
-    task.outcome(id)?.err().map(|error| format!("kubeadm's etcd was not stopped: {error}"))
+}
+
+/// Counts the requests in a row for which kubeadm's etcd could not be stopped.
+#[derive(Default)]
+struct Obstacles {
+    last_request: String,
+    count: u32,
+}
+
+impl Obstacles {
+    fn report(&mut self, request: &str, outcome: Result<(), String>, status: &mut KubeadmStatus) {
+        let Err(error) = outcome else { return self.count = 0 };
+        if self.last_request != request {
+            tracing::warn!(%error, "kubeadm's etcd was not stopped");
+            *self = Self { last_request: request.into(), count: self.count % ATTEMPTS + 1 };
+        }
+        // If the keeper reports a failure too, this error is the better explanation.
+        if !status.failure.is_empty() || self.count == ATTEMPTS && !status.held {
+            status.failure = format!("kubeadm's etcd was not stopped: {error}");
+        }
+    }
 }
 
 fn is_keeper_waiting(context: &MemberContext) -> bool {
@@ -74,8 +109,8 @@ async fn stop_etcd(context: MemberContext) -> Result<(), TakeoverError> {
     let port = Relay::new(args, context.cluster()).config()?.map(|config| config.port);
     let relay = host.relay_status(port.ok_or(TakeoverError::RelayUnhealthy)?).await;
     relay.and_then(|status| status.home).ok_or(TakeoverError::RelayUnhealthy)?;
-    let seat = context.active_seat().ok_or(TakeoverError::KeeperNotWaiting)?;
-    let request = seat.order.adopt.as_ref().ok_or(TakeoverError::KeeperNotWaiting)?;
+    let Some(seat) = context.active_seat() else { return Ok(()) };
+    let Some(request) = &seat.order.adopt else { return Ok(()) };
     if !request.overruled {
         seat::others_are_a_quorum(&context, seat).await?;
     }
@@ -92,7 +127,10 @@ async fn stop_etcd(context: MemberContext) -> Result<(), TakeoverError> {
     let takeover = Takeover { id: request.id.clone(), connections };
     files::write_json(&context.paths().takeover(), &takeover, files::SECRET)?;
     if !is_keeper_waiting(&context) {
-        return Err(TakeoverError::KeeperNotWaiting);
+        tracing::warn!("too late to stop kubeadm's etcd; waiting for another request");
+        // Without this file, the keeper knows that nothing was stopped.
+        files::remove(&context.paths().takeover())?;
+        return Ok(());
     }
     tracing::info!(pid, "stopping kubeadm's etcd");
     host.signal(&args.proc, pid, etcd.client, Signal::TERM)?;
@@ -114,4 +152,22 @@ fn listeners_at(args: &AgentArgs, addresses: &[SocketAddr]) -> Result<Vec<u64>, 
     let all = sockets::read(args)?;
     let listeners = addresses.iter().filter_map(|address| sockets::listener(&all, address));
     Ok(listeners.map(|socket| socket.inode).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_obstacle_that_lasts_for_three_requests_is_a_failure() {
+        let mut obstacles = Obstacles::default();
+        let mut fails = |request| {
+            let mut status = KubeadmStatus::default();
+            obstacles.report(request, Err("no quorum".into()), &mut status);
+            status.failure.contains("no quorum")
+        };
+        assert_eq!(["1", "1", "1", "2"].map(&mut fails), [false; 4]);
+        assert_eq!(["3", "3"].map(&mut fails), [true; 2]);
+        assert!(!fails("after --retry"));
+    }
 }

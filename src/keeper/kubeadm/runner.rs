@@ -11,6 +11,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason};
 use super::Kubeadm;
 use super::facts::request;
 use super::table::{self, Action, Data, Facts, KeeperRole, ManifestFact, Request};
+use super::takeover::has_stopped_nothing;
 use crate::clock::{instant, now};
 use crate::keeper::{Keeper, Next, StopCause};
 use crate::process::readiness::{ReadinessWatch, Target};
@@ -71,7 +72,9 @@ impl Kubeadm {
 
     fn leave_to_kubeadm(&mut self, keeper: &mut Keeper, facts: &Facts) -> Next {
         consume_request(keeper);
-        if facts.role == KeeperRole::Failed {
+        if facts.role == KeeperRole::Failed && has_stopped_nothing(keeper) {
+            tracing::warn!("kubeadm's etcd was not stopped in time; waiting for another request");
+        } else if facts.role == KeeperRole::Failed {
             let stalled = format!("the keeper could not run etcd: {}", keeper.file.state.message);
             fail_request(keeper, self.trial_failure().unwrap_or(stalled));
         }

@@ -51,9 +51,7 @@ impl Kubeadm {
         self.begin_trial(keeper);
         let Some(trial) = &mut self.trial else { return };
         if trial.awaits_etcd() && running.was_ready {
-            let takeover = files::read::<Takeover>(&keeper.paths.takeover()).ok().flatten();
-            let current = takeover.filter(|takeover| keeper.file.state.has_consumed(&takeover.id));
-            let expected = current.map(|takeover| takeover.connections);
+            let expected = current_takeover(keeper).map(|takeover| takeover.connections);
             trial.note_ready(
                 instant(),
                 running.etcd.started.elapsed(),
@@ -72,6 +70,21 @@ impl Kubeadm {
             keeper.save("takeover verified");
         }
     }
+}
+
+/// What the agent has recorded for the last request, before it signalled kubeadm's etcd.
+fn current_takeover(keeper: &Keeper) -> Option<Takeover> {
+    let takeover = files::read::<Takeover>(&keeper.paths.takeover()).ok()??;
+    keeper.file.state.has_consumed(&takeover.id).then_some(takeover)
+}
+
+/// Whether a takeover still waits for an etcd that the agent has not signalled. Giving it up is no
+/// failure, because repeating it costs the API nothing.
+pub(super) fn has_stopped_nothing(keeper: &Keeper) -> bool {
+    let state = &keeper.file.state;
+    state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.is_on_trial)
+        && state.reason() == Some(KeeperReason::Adopting)
+        && current_takeover(keeper).is_none()
 }
 
 /// Whether an etcd listens on the member's peer port.
