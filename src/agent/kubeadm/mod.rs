@@ -16,6 +16,7 @@ use std::time::Duration;
 use etcd_operator_api::member::{
     EtcdMember, EtcdMemberStatus, KubeadmSpec, KubeadmStatus, ManifestStatus, Role, Seat,
 };
+use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
 use etcd_operator_node::contract::{KubeadmState, Paths, State};
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError, Member, StandIn};
@@ -69,13 +70,13 @@ pub(crate) fn provision(context: &MemberContext, inputs: &Inputs, report: &mut R
     let Some(spec) = &member.spec.kubeadm else { return };
     let node = Node::new(&context.agent, member, spec);
     report.record(node.apply(inputs.quorum.as_ref()));
-    report.record(node.rehearse());
 
     let etcd = node.relayed_etcd();
     let overrides = etcd.map(|etcd| relay::kubeadm::overrides(&etcd.manifest, &etcd.member));
     let relay = member.spec.relay.as_ref().filter(|_| etcd.is_some());
     report.status.relay =
         relay::reconcile(context, relay, overrides.as_ref(), inputs.relay.clone());
+    report.record(node.rehearse(report.status.relay.as_ref()));
 
     let last = context.reported().find_map(|status| status.kubeadm.as_ref());
     report.status.kubeadm = Some(node.status(last));
@@ -136,10 +137,15 @@ impl<'a> Node<'a> {
     }
 
     /// Runs the rehearsal for as long as the member waits to be taken over.
-    fn rehearse(&self) -> Result<(), Problem> {
-        let relay = etcd_operator_relay::files::Paths { dir: self.paths.dir.clone() };
-        let is_wanted =
-            self.spec.rehearse && relay.binary().exists() && self.kubeadm_runs_member()?;
+    fn rehearse(&self, relay: Option<&RelayStatus>) -> Result<(), Problem> {
+        let is_wanted = self.spec.rehearse && self.kubeadm_runs_member()?;
+        // The pod runs the relay's binary, and that of an earlier release may lack the command.
+        let is_current = |relay: &RelayStatus| {
+            !relay.upgrading && relay.binary.as_deref() == self.agent.hashes.own()
+        };
+        if is_wanted && self.relayed_etcd().is_some() && !relay.is_some_and(is_current) {
+            return Ok(());
+        }
         rehearsal::apply(
             &self.agent.args,
             self.cluster(),

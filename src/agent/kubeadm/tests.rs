@@ -191,3 +191,22 @@ fn an_archive_leaves_the_directory_that_kubeadm_wipes() {
     assert_eq!(fs::read(paths.moved_archive().join("cp1-old/member/db")).unwrap(), b"data");
     assert!(!entry.exists());
 }
+
+#[test]
+fn the_rehearsal_waits_until_the_relay_has_the_agents_binary() {
+    let fixture = Fixture::installed();
+    let pods = fixture.agent.args.static_pods();
+    let flags = "--etcd-cafile=/a, --etcd-certfile=/b, --etcd-keyfile=/c";
+    let api_server = format!("spec: {{containers: [{{command: [kube-apiserver, {flags}]}}]}}");
+    fs::write(pods.join("kube-apiserver.yaml"), api_server).unwrap();
+    let spec = KubeadmSpec { rehearse: true, ..KubeadmSpec::default() };
+    let has_pod = |binary: &str, upgrading| {
+        let relay =
+            RelayStatus { binary: Some(binary.into()), upgrading, ..RelayStatus::default() };
+        Node::new(&fixture.agent, &fixture.member, &spec).rehearse(Some(&relay)).unwrap();
+        pods.join("rehearsal-etcd-kube-etcd.yaml").exists()
+    };
+    let own = fixture.agent.hashes.own().unwrap();
+    assert!(!has_pod("of an earlier release", false) && !has_pod(own, true));
+    assert!(has_pod(own, false));
+}
