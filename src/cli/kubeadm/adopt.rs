@@ -22,7 +22,7 @@ use serde_json::json;
 use super::discover::NotKubeadm;
 use super::follow::follow;
 use super::goal::Goal;
-use super::{KubeadmError, discover, has_failed, nodes};
+use super::{KubeadmError, discover, failed_check, has_failed, nodes};
 use crate::default_backup::DefaultBackup;
 use crate::install::args::{self, Connection, InstallArgs};
 use crate::install::error::InstallError;
@@ -134,7 +134,12 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
         !installed.clusters.iter().any(|it| text(it, "/status/kubeadm/phase") == Some("Adopted"));
     let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
     let goal = if args.check { Goal::Check } else { Goal::Adopt };
-    let status = follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await?;
+    let status = match follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await {
+        Err(error) if args.check => {
+            Err(failed_check::clean_up(&api, &desired.cluster, error).await)
+        }
+        outcome => outcome,
+    }?;
     if is_new
         && !args.check
         && let Some(note) = args.backup.note(&api, &desired.cluster).await
@@ -257,14 +262,18 @@ impl AdoptArgs {
         let existing =
             api.get_opt(name).await.map_err(InstallError::api("cannot read the EtcdCluster"))?;
         let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
-        if self.check && earlier.is_some_and(|earlier| earlier.release) {
+        let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
+        let phase = status.kubeadm.and_then(|it| it.phase());
+        if self.check
+            && earlier.is_some_and(|it| it.release)
+            && phase != Some(AdoptionPhase::Released)
+        {
             return Err(KubeadmError::refused(
                 "a release is in progress; run `release` to finish it",
             ));
         }
         // The controller repeats a check that has passed only if the spec changes.
-        let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
-        let was_checked = status.kubeadm.and_then(|it| it.phase()) == Some(AdoptionPhase::Checked);
+        let was_checked = phase == Some(AdoptionPhase::Checked);
         let is_new_attempt = self.retry && has_failed(&status.reason) || self.check && was_checked;
         let kubeadm = Kubeadm {
             attempt: earlier

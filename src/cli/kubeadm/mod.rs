@@ -2,6 +2,7 @@
 
 pub mod adopt;
 mod discover;
+mod failed_check;
 mod follow;
 mod goal;
 mod local;
@@ -24,6 +25,8 @@ enum KubeadmError {
     Local(#[from] local::LocalError),
     #[error("blocked ({reason}): {message}\nThe operator continues once that is resolved.")]
     Blocked { reason: String, message: String },
+    #[error("blocked ({reason}): {message}\nRun the command again once that is resolved.")]
+    CheckFailed { reason: String, message: String },
     #[error("failed ({reason}): {0}", reason = HoldReason::AdoptionFailed)]
     Failed(String),
     #[error("etcd was not changed, because {0}")]
@@ -49,7 +52,10 @@ impl CommandError for KubeadmError {
             Self::Install(InstallError::Checks(_)) => 6,
             Self::Install(error) => error.exit_code(),
             Self::Local(_) | Self::Deleted(_) => 1,
-            Self::Blocked { .. } | Self::Failed(_) | Self::NodeLost(_) => 3,
+            Self::Blocked { .. }
+            | Self::CheckFailed { .. }
+            | Self::Failed(_)
+            | Self::NodeLost(_) => 3,
             Self::TimedOut(_) => 4,
             Self::Interrupted => 130,
         }

@@ -72,8 +72,7 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
         None if installed.mode() == Mode::ADOPTED || installed.controller.is_none() => {}
         None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
     }
-    delete_members(&client, &installed.namespace).await?;
-    let installed = await_cleanup(&client).await?;
+    let installed = await_cleanup(&client, &installed.namespace).await?;
     say!("kubeadm's own pods run etcd.");
     if args.keep_operator || !installed.clusters.is_empty() || installed.controller.is_none() {
         return Ok(());
@@ -133,12 +132,13 @@ async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallE
     Ok(())
 }
 
-async fn await_cleanup(client: &Client) -> Result<Installed, KubeadmError> {
+async fn await_cleanup(client: &Client, namespace: &str) -> Result<Installed, KubeadmError> {
     let mut follower = Follower::new(CLEANUP_TIMEOUT)
         .every(Duration::from_secs(1))
         .printing(|_, text| errln!("Still waiting: {text}"));
     follower.waiting_for = "some EtcdMembers or their pods still exist".into();
     while follower.next_poll().await {
+        delete_members(client, namespace).await?;
         let installed = Installed::read(client, None).await?;
         if !installed.has_members() || !installed.clusters.is_empty() {
             return Ok(installed);

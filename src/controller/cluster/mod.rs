@@ -44,13 +44,15 @@ pub(crate) async fn serve(context: Arc<Context>) {
                 .within(&member.metadata.namespace?),
         )
     };
-    Controller::new(Api::<Outline>::all(context.client.clone()), watch_config())
+    let controller = Controller::new(Api::<Outline>::all(context.client.clone()), watch_config());
+    let sweep = apply::kubeadm_cleanup::sweep(&context, controller.store());
+    let reconciles = controller
         .trigger_backoff(WatchBackoff::default())
         .watches(list::guarded(&context.members()), watch_config(), of_member)
         .reconcile_all_on(context.lease.acquired())
-        .run(dispatch, after_error, context)
-        .for_each(|_| std::future::ready(()))
-        .await;
+        .run(dispatch, after_error, Arc::clone(&context))
+        .for_each(|_| std::future::ready(()));
+    tokio::join!(reconciles, sweep);
 }
 
 async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action> {

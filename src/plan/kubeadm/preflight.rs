@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{findings, membership, pause, takeover};
+use super::{findings, is_untouched, membership, pause, takeover};
 use crate::{
     AdoptionState, Etcd, Goal, HoldReason, Kubeadm, ListedMember, Observed, Plan, Seat, Step,
     Unreachable, WaitFor,
@@ -37,6 +37,8 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let kubeadm = o.kubeadm.as_ref()?;
     match kubeadm.goal {
         Goal::Release if o.seats.is_empty() => Some(finish_release(o, kubeadm, members)),
+        // What a check has installed goes even if etcd is unhealthy, and nothing is repaired.
+        Goal::Release if is_untouched(o) => Some(withdraw(o, kubeadm)),
         Goal::Release => None,
         // If the EtcdMembers were deleted, the later rules re-create the seats once the agents
         // report.

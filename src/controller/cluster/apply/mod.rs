@@ -11,6 +11,7 @@ mod etcd;
 mod hashes;
 pub(super) mod intent;
 pub(super) mod kubeadm;
+pub(super) mod kubeadm_cleanup;
 mod leader;
 pub(super) mod member_sync;
 mod membership;

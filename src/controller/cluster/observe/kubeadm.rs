@@ -22,13 +22,7 @@ const BACKUP_RETRY: Duration = Duration::from_secs(60);
 
 pub(crate) fn goal(view: &View) -> Option<Goal> {
     let spec = view.cluster.spec.kubeadm.as_ref()?;
-    let is_touched = |member: &EtcdMember| {
-        requested_at(member).is_some()
-            || member.kubeadm_status().is_some_and(|it| it.held || !it.failure.is_empty())
-    };
-    let has_begun =
-        phase(view) == Some(AdoptionPhase::Adopted) || view.members.iter().any(is_touched);
-    Some(match (spec.release, spec.check_only && !has_begun) {
+    Some(match (spec.release, is_check_only(view)) {
         (true, _) => Goal::Release,
         (false, true) => Goal::Check,
         (false, false) => Goal::Adopt,
@@ -41,7 +35,7 @@ fn phase(view: &View) -> Option<AdoptionPhase> {
 
 /// Whether a check has passed since the spec last changed.
 pub(crate) fn was_checked(view: &View) -> bool {
-    is_check_only(view)
+    goal(view) == Some(Goal::Check)
         && phase(view) == Some(AdoptionPhase::Checked)
         && view.cluster.metadata.generation == Some(view.status.observed_generation)
 }
@@ -52,7 +46,24 @@ pub(crate) fn attempt(view: &View) -> u32 {
 
 /// Whether only the checks are wanted, which must leave nothing behind.
 pub(crate) fn is_check_only(view: &View) -> bool {
-    goal(view) == Some(Goal::Check)
+    view.cluster.spec.kubeadm.as_ref().is_some_and(|spec| spec.check_only)
+        && phase(view) != Some(AdoptionPhase::Adopted)
+        && !view.members.iter().any(is_touched)
+}
+
+/// Whether a takeover of this member was requested, or has happened.
+fn is_touched(member: &EtcdMember) -> bool {
+    requested_at(member).is_some()
+        || member.kubeadm_status().is_some_and(|it| it.held || !it.failure.is_empty())
+}
+
+/// Whether no takeover was requested, and no node with the operator's files has the stand-in.
+pub(crate) fn are_only_checked(members: &[EtcdMember]) -> bool {
+    members.iter().all(|member| {
+        let has_original = member.manifest().is_some_and(|manifest| !manifest.stand_in);
+        let has_no_files = member.kubeadm_status().is_some_and(|status| !status.installed);
+        member.spec.kubeadm.is_some() && !is_touched(member) && (has_original || has_no_files)
+    })
 }
 
 /// Whether kubeadm's own pod runs the member, and so does not follow its order.
@@ -238,4 +249,33 @@ pub(crate) fn is_replaced(view: &View, member: &EtcdMember) -> bool {
 pub(crate) fn size(view: &View) -> usize {
     let is_pending = |member: &&EtcdMember| is_replaced(view, member);
     view.seats().len() + view.members.iter().filter(is_pending).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::cluster::testing::seated;
+
+    #[test]
+    fn one_member_that_is_adopted_or_unknown_keeps_the_pods_of_all() {
+        let member = |status: Value| {
+            let mut member = seated("etcd:v3.6.16", json!({"kubeadm": status}));
+            member.spec.kubeadm = Some(<_>::default());
+            member
+        };
+        let status = |held: bool, stand_in: bool| {
+            let manifest = json!({"standIn": stand_in, "image": "", "digest": "", "address": ""});
+            json!({"installed": true, "held": held, "manifest": manifest})
+        };
+        let with = |other| are_only_checked(&[member(status(false, false)), member(other)]);
+        assert!(with(status(false, false)) && with(json!({"installed": false})));
+        for other in
+            [status(true, false), status(false, true), json!({"installed": true}), json!(null)]
+        {
+            assert!(!with(other.clone()), "{other}");
+        }
+        assert!(!are_only_checked(&[seated("etcd:v3.6.16", json!({}))]), "a pivoted cluster");
+    }
 }
