@@ -12,6 +12,12 @@ ca:
   # The Secret with the CA that boot etcd trusts (tls.crt and tls.key). Create it before you install the chart.
   secretName: etcd-ca
 
+kubeadm:
+  # Prepares the adoption of kubeadm's etcd instead of a pivot. It needs no CA Secret. paths.dataRoot must contain etcd's data.
+  enabled: false
+  # The directory with etcd's certificates on the nodes.
+  certificatesDir: /etc/kubernetes/pki/etcd
+
 # Name of the self-hosted EtcdCluster.
 clusterName: kube-etcd
 # Secrets with backup credentials that the controller may read, in addition to etcd-backup.

@@ -34,6 +34,11 @@ Each takes a list of the root context and the object.
 {{- $checksum := include "etcd-operator.settingsChecksum" $root -}}
 {{- $_ := set $template.metadata "annotations" (dict "etcd.database.coreos.com/settings-checksum" $checksum) -}}
 {{- $_ = set $container "image" (include "etcd-operator.image" $root) -}}
+{{- /* With --reuse-values, a release of an earlier chart has no value `kubeadm`. */ -}}
+{{- if ($root.Values.kubeadm).enabled -}}
+  {{- $source := dict "fieldRef" (dict "fieldPath" "status.hostIP") -}}
+  {{- $_ = set $container "env" (append $container.env (dict "name" "NODE_IP" "valueFrom" $source)) -}}
+{{- end -}}
 {{- with $root.Values.imagePullSecrets -}}
   {{- $_ = set $template.spec "imagePullSecrets" . -}}
 {{- end -}}
@@ -56,6 +61,11 @@ Each takes a list of the root context and the object.
 {{- end -}}
 {{- range $container.volumeMounts -}}
   {{- $_ := set . "mountPath" (get $paths .name) -}}
+{{- end -}}
+{{- if ($values.kubeadm).enabled -}}
+  {{- $dir := $values.kubeadm.certificatesDir -}}
+  {{- $_ := set $pod "volumes" (append $pod.volumes (dict "name" "kubeadm-pki" "hostPath" (dict "path" $dir "type" "DirectoryOrCreate"))) -}}
+  {{- $_ = set $container "volumeMounts" (append $container.volumeMounts (dict "name" "kubeadm-pki" "mountPath" $dir "readOnly" true)) -}}
 {{- end -}}
 {{- with $values.agent.nodeSelector -}}
   {{- $_ := set $pod "nodeSelector" . -}}

@@ -3,8 +3,8 @@
   {{- fail "paths: each needs a directory of its own; if boot etcd's data is in dataRoot, leave bootData at its default" }}
 {{- end }}
 {{- /* The CA is not part of the release, so that no upgrade or rollback can replace it. Without a cluster, every lookup is empty. */}}
-{{- if and (lookup "v1" "Namespace" "" "kube-system") (not (lookup "v1" "Secret" .Release.Namespace .Values.ca.secretName)) }}
-  {{- fail (printf "Secret %s/%s does not exist; create it: kubectl -n %[1]s create secret tls %[2]s --cert=ca.crt --key=ca.key" .Release.Namespace .Values.ca.secretName) }}
+{{- if and (not (.Values.kubeadm).enabled) (lookup "v1" "Namespace" "" "kube-system") (not (lookup "v1" "Secret" .Release.Namespace .Values.ca.secretName)) }}
+  {{- fail (printf "Secret %s/%s does not exist; create it: kubectl -n %[1]s create secret tls %[2]s --cert=ca.crt --key=ca.key. To adopt kubeadm's etcd, set kubeadm.enabled=true instead" .Release.Namespace .Values.ca.secretName) }}
 {{- end }}
 {{- $api := "etcd.database.coreos.com/v1beta2" }}
 {{- if .Capabilities.APIVersions.Has (printf "%s/EtcdMember" $api) }}
@@ -29,7 +29,11 @@
   {{- range (lookup $api "EtcdCluster" .Release.Namespace "").items }}
     {{- $secret := dig "spec" "TLS" "ca" "secretName" "etcd-ca" . }}
     {{- $hasBegun := and (dig "status" "pivot" "preflightID" "" .) (ne (dig "status" "pivot" "phase" "" .) "Aborted") }}
-    {{- if not (hasKey .spec "selfHosted") }}
+    {{- if hasKey .spec "kubeadm" }}
+      {{- if or (not ($.Values.kubeadm).enabled) (ne .metadata.name $.Values.clusterName) }}
+        {{- fail (printf "EtcdCluster %s adopts kubeadm's etcd; set kubeadm.enabled=true and clusterName=%[1]s" .metadata.name) }}
+      {{- end }}
+    {{- else if not (hasKey .spec "selfHosted") }}
       {{- if and (eq (get $installed "ETCD_OPERATOR_STANDALONE") "true") (not $.Values.standalone) }}
         {{- fail (printf "EtcdCluster %s would be orphaned; set standalone=true, or delete it first" .metadata.name) }}
       {{- end }}

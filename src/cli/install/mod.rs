@@ -102,6 +102,16 @@ pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError>
     finish(&client, args, &desired, &installed).await.map(|()| desired)
 }
 
+/// Waits for an operator that another tool has installed, and returns what that is.
+pub(crate) async fn await_installed(
+    client: &Client,
+    args: &InstallArgs,
+    installed: &Installed,
+) -> Result<Desired, InstallError> {
+    let desired = Desired::merge(args, installed, &[])?;
+    finish(client, args, &desired, installed).await.map(|()| desired)
+}
+
 async fn finish(
     client: &Client,
     args: &InstallArgs,

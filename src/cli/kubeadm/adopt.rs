@@ -29,7 +29,8 @@ use crate::install::error::InstallError;
 use crate::install::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::install::kubeadm::KubeadmDirs;
 use crate::install::objects::{self, text};
-use crate::install::{ca, install, paths, settings};
+use crate::install::{await_installed, ca, install, paths, settings};
+use crate::mode::Mode;
 use crate::output::{count, errln, say};
 use crate::progress::Follower;
 
@@ -110,6 +111,7 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
     let client_files = args.client_files()?;
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
+    args.check_helm(&installed)?;
     let members = inspect(&client, &installed).await?;
     let mut for_install = args.for_install(&members);
     if !installed.settings.contains_key(BACKUP_RESERVE)
@@ -118,8 +120,14 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
         // This goes first, because the last assignment wins, and that should be the user's.
         for_install.set.insert(0, (BACKUP_RESERVE.into(), percent.to_string()));
     }
+    let installation = async {
+        match installed.helm_release() {
+            Some(_) => await_installed(&client, &for_install, &installed).await,
+            None => install(&for_install).await,
+        }
+    };
     let desired = tokio::select! {
-        desired = install(&for_install) => desired?,
+        desired = installation => desired?,
         // Otherwise the installation would wait for minutes for a controller on a dead node.
         lost = until_node_is_lost(&client), if is_first_run(&installed) => return Err(lost),
     };
@@ -175,12 +183,6 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
         let why = format!("EtcdCluster {name} is this cluster's datastore already");
         return Err(KubeadmError::refused(why));
     }
-    if let Some(release) = installed.helm_release() {
-        return Err(KubeadmError::refused(format!(
-            "Helm release {release} manages the operator, and the chart cannot adopt; uninstall it \
-             first"
-        )));
-    }
     // A node that runs the operator's pods already needs no further room.
     let has_no_member = |node: &&Node| {
         let mut specs = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
@@ -224,6 +226,24 @@ async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, 
 }
 
 impl AdoptArgs {
+    /// A Helm release is used as it is, because its next upgrade would undo any change.
+    fn check_helm(&self, installed: &Installed) -> Result<(), KubeadmError> {
+        let Some(release) = installed.helm_release() else { return Ok(()) };
+        let has_flags =
+            [&self.image, &self.selinux_type, &self.static_pod_path].iter().any(|it| it.is_some())
+                || !self.set.is_empty()
+                || !self.image_pull_secrets.is_empty();
+        let remedy = match (installed.mode() == Mode::ADOPTED, has_flags) {
+            (true, false) => return Ok(()),
+            (true, true) => {
+                "use its values instead of --image, --image-pull-secret, --selinux-type, --set \
+                 and --static-pod-path"
+            }
+            (false, _) => "upgrade it with the value kubeadm.enabled=true first",
+        };
+        Err(KubeadmError::refused(format!("Helm release {release} manages the operator; {remedy}")))
+    }
+
     fn client_files(&self) -> Result<Option<serde_json::Value>, InstallError> {
         let (Some(cert), Some(key), Some(ca)) =
             (&self.client_cert, &self.client_key, &self.ca_cert)

@@ -77,6 +77,13 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     if args.keep_operator || !installed.clusters.is_empty() || installed.controller.is_none() {
         return Ok(());
     }
+    if let Some(release) = installed.helm_release() {
+        say!(
+            "To remove the operator: helm uninstall {release} --namespace {}",
+            installed.namespace
+        );
+        return Ok(());
+    }
     Ok(uninstall::remove(&client, &installed).await?)
 }
 

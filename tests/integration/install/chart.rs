@@ -267,3 +267,26 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     helm(values).ok();
     assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
 }
+
+#[test]
+#[ignore = "needs helm and kubectl"]
+fn chart_and_kustomization_are_equal_for_an_adoption() {
+    let shell = Shell::new();
+    let chart =
+        chart(&shell, "-n kube-system --set image.repository=etcd-operator,kubeadm.enabled=true");
+    let agent = chart["DaemonSet etcd-operator-agent"].to_string();
+    assert!(agent.contains("/etc/kubernetes/pki/etcd") && agent.contains("NODE_IP"), "{agent}");
+    let line = format!(
+        "cp -r {ROOT}/deploy {ROOT}/crds .; echo 'components: [kubeadm]' >> deploy/kustomization.yaml; \
+         kubectl kustomize deploy"
+    );
+    assert_same(&without_settings(chart), &kustomization(&shell, &line));
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn a_node_selector_for_the_agent_replaces_the_control_plane_nodes() {
+    let chart = chart(&Shell::new(), "--set image.repository=a,agent.nodeSelector.etcd=here");
+    let pod = &chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"];
+    assert_eq!((&pod["nodeSelector"], &pod["affinity"]), (&json!({"etcd": "here"}), &Value::Null));
+}
