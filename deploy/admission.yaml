@@ -1,4 +1,4 @@
-# Restrictions that RBAC cannot express. They need Kubernetes 1.33: older versions do not put the node's name into a pod's token.
+# Restrictions that RBAC cannot express. They need Kubernetes 1.30: older versions do not put the node's name into a pod's token.
 #
 # An agent may write only the status of the EtcdMembers of its own node, because the controller signs certificates from that status.
 apiVersion: admissionregistration.k8s.io/v1

@@ -22,7 +22,7 @@ rules:
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdclusters/status]
     verbs: [update]
-  # Before a pivot on Kubernetes 1.33, to see whether the feature gate APIServerTracing is off.
+  # Before a pivot on Kubernetes 1.33 or older, to see whether the feature gate APIServerTracing is off.
   - nonResourceURLs: [/metrics]
     verbs: [get]
 ---

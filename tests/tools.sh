@@ -2,9 +2,9 @@
 # Installs a program that the tests or the packaging need into the cache, once, and prints the directory that holds it.
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
-# usage: tools.sh kubernetes [VERSION]   1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
+# usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|helm|nextest|deny|mutants|prometheus
-#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default) or 4129e36
+#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36 or 50cd836
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
@@ -55,8 +55,8 @@ from_git() {
 release() {
     case $1 in
         90f1caf) once "release-$1" from_git "$1" bed bed ;;
-        4129e36) once "release-$1" from_git "$1" dev debug ;;
-        *) echo "release $1: the releases are 90f1caf and 4129e36" >&2; exit 1 ;;
+        4129e36 | 50cd836) once "release-$1" from_git "$1" dev debug ;;
+        *) echo "release $1: the releases are 90f1caf, 4129e36 and 50cd836" >&2; exit 1 ;;
     esac
 }
 
@@ -67,7 +67,8 @@ kubernetes() {
         1.37 | 1.37.2) exec tests/bed/go/build.sh kubernetes ;;
         1.34 | 1.34.3) version=1.34.3 ;;
         1.33 | 1.33.4) version=1.33.4 ;;
-        *) echo "KUBERNETES_VERSION=$version: the bed has 1.33, 1.34 and 1.37" >&2; exit 1 ;;
+        1.30 | 1.30.3) version=1.30.3 ;;
+        *) echo "KUBERNETES_VERSION=$version: the bed has 1.30, 1.33, 1.34 and 1.37" >&2; exit 1 ;;
     esac
     has_conda || { echo "KUBERNETES_VERSION=$version comes from conda-forge: put micromamba on the PATH, or use 1.37" >&2; exit 1; }
     once "kubernetes-$version" from_conda "kubernetes-server=$version" "kubernetes-client=$version"

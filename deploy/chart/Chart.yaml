@@ -4,7 +4,7 @@ description: Self-hosted etcd for Kubernetes
 type: application
 version: 0.4.0
 appVersion: v0.4.0
-kubeVersion: ">=1.33.0-0"
+kubeVersion: ">=1.30.0-0"
 keywords: [etcd, operator, control-plane]
 annotations:
   artifacthub.io/license: Apache-2.0

@@ -14,9 +14,9 @@ use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
 
-/// Older API servers do not put the node's name into a pod's token, which the agents' admission
-/// policy relies on.
-const OLDEST_MINOR: u32 = 33;
+/// The agents' admission policy needs ValidatingAdmissionPolicy v1, and the node's name in a pod's
+/// token. Both came with this version.
+const OLDEST_MINOR: u32 = 30;
 
 /// The API server's version, if it is supported. This is the first request, so it also reports an
 /// API that cannot be reached.
@@ -236,9 +236,9 @@ fn path(which: NodePath, desired: &Desired, installed: &Installed) -> Option<Str
 #[cfg(test)]
 mod tests {
     #[test]
-    fn kubernetes_before_1_33_is_refused() {
+    fn kubernetes_before_1_30_is_refused() {
         assert_eq!(
-            ["32", "32+", "33", "33+", "100"].map(super::is_supported),
+            ["29", "29+", "30", "30+", "100"].map(super::is_supported),
             [false, false, true, true, true]
         );
     }

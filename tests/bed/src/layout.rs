@@ -217,10 +217,14 @@ impl Options {
     pub fn etcd_version(&self) -> &'static str {
         if self.has_etcd_3_5() { "3.5.36" } else { "3.6.16" }
     }
-    /// Whether the etcd version is 3.5, which Kubernetes 1.33 needs.
+    /// Whether the etcd version is 3.5, which Kubernetes 1.33 and older need.
     #[must_use]
     pub fn has_etcd_3_5(&self) -> bool {
-        self.kubernetes.trim_start_matches('v').starts_with("1.33")
+        self.is_kubernetes("1.30") || self.is_kubernetes("1.33")
+    }
+    /// Whether this minor version was asked for.
+    pub(crate) fn is_kubernetes(&self, minor: &str) -> bool {
+        self.kubernetes.trim_start_matches('v').starts_with(minor)
     }
     /// The image of boot etcd and of the members.
     #[must_use]

@@ -140,8 +140,8 @@ fn api_server(
         format!("--audit-policy-file={AUDIT_POLICY}"),
         format!("--audit-log-path={AUDIT_LOGS}/audit.log"),
     ];
-    // In Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that reaches
-    // a learner would fail.
+    // Up to Kubernetes 1.33, tracing replaces the etcd client's retries, so every request that
+    // reaches a learner would fail.
     if options.has_etcd_3_5() && options.api_server_etcd != ApiServerEtcd::Relay {
         command.push("--feature-gates=APIServerTracing=false".into());
     }

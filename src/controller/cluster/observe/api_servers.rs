@@ -14,7 +14,7 @@ use crate::cluster::view::View;
 use crate::error::{Result, api_error, is_forbidden};
 use crate::objects::MemberExt as _;
 
-/// In this minor version the tracing interceptor replaces the one with which the etcd client
+/// Up to this minor version the tracing interceptor replaces the one with which the etcd client
 /// retries.
 const TRACING_BREAKS_RETRIES: u32 = 33;
 const TRACING_GATE: &str = r#"kubernetes_feature_enabled{name="APIServerTracing""#;
@@ -71,17 +71,14 @@ pub(super) async fn etcd_client(
     let Ok(minor) = version.minor.trim_end_matches(|c: char| !c.is_ascii_digit()).parse() else {
         return Ok(None);
     };
-    if minor == TRACING_BREAKS_RETRIES
+    if minor <= TRACING_BREAKS_RETRIES
         && off_at.is_none_or(|at| clock::now().since(at) > GATE_VALID)
     {
         let metrics =
             metrics(client).await.map_err(api_error("reading the API server's metrics"))?;
         *off_at = (!has_tracing(&metrics)).then(clock::now);
     }
-    Ok(Some(ApiServerClient {
-        minor,
-        retries: minor != TRACING_BREAKS_RETRIES || off_at.is_some(),
-    }))
+    Ok(Some(ApiServerClient { minor, retries: minor > TRACING_BREAKS_RETRIES || off_at.is_some() }))
 }
 
 async fn metrics(client: &Client) -> kube::Result<String> {

@@ -57,10 +57,11 @@ pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
         "imageGCLowThresholdPercent": 99,
         "logging": { "verbosity": 2 },
     });
+    let [init, cluster] = [init, cluster].map(|config| for_version(options, config));
     format!("{init:#}\n---\n{cluster:#}\n---\n{kubelet:#}\n")
 }
 
-pub(super) fn join(node: &Node) -> String {
+pub(super) fn join(node: &Node, options: &Options) -> String {
     let join = json!({
         "apiVersion": API_VERSION,
         "kind": "JoinConfiguration",
@@ -77,7 +78,27 @@ pub(super) fn join(node: &Node) -> String {
         },
         "nodeRegistration": registration(node),
     });
-    format!("{join:#}\n")
+    format!("{:#}\n", for_version(options, join))
+}
+
+/// kubeadm 1.30 reads only v1beta3, in which arguments are maps. It ignores the newer fields.
+fn for_version(options: &Options, mut config: Value) -> Value {
+    if !options.is_kubernetes("1.30") {
+        return config;
+    }
+    for pointer in ["/nodeRegistration/kubeletExtraArgs", "/etcd/local/extraArgs"] {
+        let Some(arguments) = config.pointer_mut(pointer) else { continue };
+        let pair =
+            |it: &Value| Some((it.get("name")?.as_str()?.to_owned(), it.get("value")?.clone()));
+        *arguments = arguments.as_array().into_iter().flatten().filter_map(pair).collect();
+    }
+    if let Some(fields) = config.as_object_mut() {
+        fields.insert("apiVersion".into(), "kubeadm.k8s.io/v1beta3".into());
+        // Its preflight checks need crictl, which the nodes lack.
+        let addon = fields.contains_key("bootstrapTokens").then_some("addon");
+        fields.insert("skipPhases".into(), addon.into_iter().chain(["preflight"]).collect());
+    }
+    config
 }
 
 fn registration(node: &Node) -> Value {

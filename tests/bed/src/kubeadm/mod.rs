@@ -69,7 +69,7 @@ impl Bed {
     /// Joins this node to the control plane.
     pub fn kubeadm_join(&self, node: &Node) -> Result<()> {
         progress(format!("kubeadm join on {} ...", node.name));
-        write(&self.layout.disk(node, CONFIG), config::join(node), 0o600)?;
+        write(&self.layout.disk(node, CONFIG), config::join(node, self.options()), 0o600)?;
         self.kubeadm(node, &["join", &format!("--config=/{CONFIG}")])?;
         self.authorize_kube_proxy(node)
     }
