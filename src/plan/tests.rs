@@ -11,6 +11,7 @@ mod boot_removal;
 mod bootstrap;
 mod clients;
 mod corruption;
+mod default_backup;
 mod eviction;
 mod intents;
 mod joining;

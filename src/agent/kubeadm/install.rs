@@ -26,7 +26,10 @@ pub(super) enum DirectoryError {
          and no member runs on the old data, run `etcd-operator release --local` on this node"
     )]
     Moved(PathBuf, PathBuf),
-    #[error("the agent cannot see {0}; if that exists, run `etcd-operator adopt` to mount it")]
+    #[error(
+        "the agent cannot see {0}; if that exists, run `etcd-operator adopt` to mount it, or \
+         see Adopt with Helm or a manifest in docs/kubeadm.md"
+    )]
     NotMounted(PathBuf),
     #[error(transparent)]
     NoExec(#[from] keeper_binary::NoExec),

@@ -87,6 +87,11 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     upgrade.ok();
     let mut expected = agent["spec"]["template"]["spec"].clone();
     expected["containers"][0]["image"] = IMAGE.into();
+    // The release selected only the empty value of the label.
+    let any = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
+    expected["nodeSelector"] = json!({"kubernetes.io/os": "linux"});
+    expected["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
+        json!({"nodeSelectorTerms": [{"matchExpressions": [any]}]});
     assert_eq!(cluster.get(ns, AGENT)["spec"]["template"]["spec"], expected);
     assert_eq!(cluster.get(ns, "secret/etcd-ca"), secret);
     assert_eq!(granted_secrets(&cluster, ns), json!(["etcd-ca", "etcd-backup", "s3"]));

@@ -8,6 +8,7 @@ use etcd_operator_client::clock;
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
 
+use super::seats;
 use crate::cluster::observe::{Outline, kubeadm};
 use crate::context::Context;
 use crate::error::Result;
@@ -45,12 +46,14 @@ async fn withdraw(context: &Context) -> Result<()> {
             continue;
         }
         let edit = |spec: &mut EtcdMemberSpec| {
-            spec.role = Role::Candidate;
             let kubeadm = spec.kubeadm.get_or_insert_default();
             (kubeadm.rehearse, kubeadm.uninstall) = (false, true);
         };
         for member in &members {
-            members::change(context, member, edit).await?;
+            if member.spec.role == Role::Member {
+                seats::release(context, member, member.spec.lineage).await?;
+            }
+            members::change(context, &members::reload(context, member).await?, edit).await?;
         }
     }
     Ok(())

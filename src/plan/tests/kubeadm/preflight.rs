@@ -185,3 +185,13 @@ fn a_release_ends_without_etcd_once_kubeadm_runs_all_members() {
     kubeadm(&mut o).nodes.iter_mut().for_each(|node| node.is_installed = false);
     assert_eq!(plan(&o), Plan::Done);
 }
+
+#[test]
+fn the_pods_of_a_check_are_removed_although_a_member_is_down() {
+    let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
+    kubeadm(&mut o).goal = Goal::Release;
+    member(&mut o, 3).health = EtcdHealth::Unknown;
+    does(&o, Step::LeaveToKubeadm { node: name(1) });
+    kubeadm(&mut o).nodes[0].state = AdoptionState::Unknown;
+    assert!(!matches!(plan(&o), Plan::Do(_)));
+}
