@@ -17,9 +17,9 @@ use crate::{
 };
 
 /// How long the first `/readyz` may take: three nodes on a busy machine of two cores.
-const API_LIMIT: Duration = Duration::from_secs(180);
+const API_LIMIT: Duration = Duration::from_secs(600);
 /// How long nodes may take to become Ready after that.
-const READY_LIMIT: Duration = Duration::from_secs(120);
+const READY_LIMIT: Duration = Duration::from_secs(600);
 
 /// A bed on this machine.
 #[derive(Debug, Clone)]

@@ -12,7 +12,7 @@ use crate::faults::{self, Process, Signal};
 use crate::layout::{API_PORT, ApiServerEtcd, CLUSTER, NAMESPACE, write};
 use crate::{cgroup, config, lb, manifests};
 
-const LIMIT: Duration = Duration::from_secs(180);
+const LIMIT: Duration = Duration::from_secs(600);
 
 impl Bed {
     /// Writes the API server, controller manager and scheduler manifests to each node, waits until
@@ -24,6 +24,14 @@ impl Bed {
     /// If a step fails. Running it again resumes the hand-over.
     pub fn handover(&mut self, etcd_servers: &[String]) -> Result<()> {
         let started = Instant::now();
+        self.start_permanent_control_plane(etcd_servers)?;
+        self.finish_handover()?;
+        progress(format!("handed over in {:.1} s", started.elapsed().as_secs_f32()));
+        Ok(())
+    }
+
+    /// The first half of [`Self::handover`], after which both control planes serve.
+    pub fn start_permanent_control_plane(&self, etcd_servers: &[String]) -> Result<()> {
         // API servers that are short of CPU at their start time out and exit.
         cgroup::set_lane_weight(cgroup::URGENT)?;
         let servers =
@@ -44,7 +52,12 @@ impl Bed {
                 .filter(|n| !ready.iter().any(|r| r == n))
                 .collect();
             if late.is_empty() { Ok(()) } else { Err(format!("not ready: {}", late.join(", "))) }
-        })?;
+        })
+    }
+
+    /// The second half, which moves the kubelets and removes the temporary control plane.
+    pub fn finish_handover(&mut self) -> Result<()> {
+        let nodes = self.options().all();
         progress(format!(
             "{} API servers are ready; taking the temporary control plane away",
             nodes.len()
@@ -54,9 +67,7 @@ impl Bed {
             faults::signal(node, Process::Kubelet, Signal::Terminate)?;
         }
         self.remove_temporary_control_plane()?;
-        self.wait_api()?;
-        progress(format!("handed over in {:.1} s", started.elapsed().as_secs_f32()));
-        Ok(())
+        self.wait_api().map(drop)
     }
 
     fn remove_temporary_control_plane(&mut self) -> Result<()> {

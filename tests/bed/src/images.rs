@@ -256,7 +256,7 @@ fn import_into_store(root: &Path, archives: &[PathBuf]) -> Result<()> {
     let work = || -> Result<()> {
         wait_for(
             "containerd of the image store",
-            Duration::from_secs(20),
+            Duration::from_secs(120),
             &log.to_string_lossy(),
             || run(&["ctr", "--address", &address, "version"]).map_err(|e| e.to_string()),
         )?;

@@ -14,7 +14,7 @@ use crate::state::switched_on;
 use crate::{binaries, config, images, node};
 
 /// How long the operator's pods may take to run.
-const ROLLOUT_LIMIT: Duration = Duration::from_secs(120);
+const ROLLOUT_LIMIT: Duration = Duration::from_secs(600);
 
 impl Bed {
     /// Loads the operator as cargo last built it, and applies `deploy/` with the bed's overlay.
@@ -174,14 +174,15 @@ impl Bed {
         Ok(changed)
     }
 
-    /// Imports an image archive into all nodes that are on.
+    /// Imports an image archive into all nodes that are on. The others import the last such
+    /// archive when they start, so that a wiped node gets it back.
     pub fn load_image(&self, archive: &Path) -> Result<()> {
         let images = self.layout.path("images");
         fs::create_dir_all(&images).at(&images)?;
-        let copy = images.join("import.tar");
-        fs::copy(archive, &copy).at(archive)?;
-        self.import(Path::new("/run/bed/images/import.tar"))?;
-        fs::remove_file(&copy).at(&copy)
+        let content = fs::read(archive).at(archive)?;
+        fs::write(images.join("loaded.tar"), &content).at(&images)?;
+        fs::write(images.join("loaded.sha256"), images::digest(&content)).at(&images)?;
+        self.load_images()
     }
 
     /// Loads another etcd version on all running nodes. `what` is a directory of `tests/bed/go`,

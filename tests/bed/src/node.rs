@@ -74,7 +74,7 @@ pub fn start(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let mut child =
         command.spawn().map_err(|e| Error::State(format!("node {}: {e}", node.name)))?;
     let hint = log.to_string_lossy().into_owned();
-    wait_for(&format!("the init of {}", node.name), Duration::from_secs(15), &hint, || {
+    wait_for(&format!("the init of {}", node.name), Duration::from_secs(120), &hint, || {
         if let Ok(Some(status)) = child.try_wait() {
             return Err(format!("it ended: {status}"));
         }

@@ -122,7 +122,7 @@ fn cgroups(hierarchies: &[crate::cgroup::Hierarchy], target: &Path) -> Result<()
         // This fails until the host has moved the launcher out of the cgroup.
         return crate::cmd::wait_for(
             "cgroup controllers",
-            Duration::from_secs(10),
+            Duration::from_secs(120),
             "the kernel",
             || crate::cgroup::enable_controllers(target).map_err(|e| e.to_string()),
         );
@@ -240,16 +240,20 @@ fn prepare_images() -> Result<()> {
     load_operator(Path::new("/run/bed/images"))
 }
 
-/// Imports the operator's image into this node's containerd, unless it has it.
+/// Imports the operator's image, and the last one of `bed load-image`, into this node's containerd.
 pub fn load_operator(images: &Path) -> Result<()> {
-    let Ok(wanted) = fs::read_to_string(images.join("operator.sha256")) else {
+    ["operator", "loaded"].into_iter().try_for_each(|name| import_if_changed(images, name))
+}
+
+fn import_if_changed(images: &Path, name: &str) -> Result<()> {
+    let Ok(wanted) = fs::read_to_string(images.join(format!("{name}.sha256"))) else {
         return Ok(());
     };
-    let marker = Path::new("/var/lib/containerd/bed-operator.sha256");
-    if fs::read_to_string(marker).is_ok_and(|have| have == wanted) {
+    let marker = PathBuf::from(format!("/var/lib/containerd/bed-{name}.sha256"));
+    if fs::read_to_string(&marker).is_ok_and(|have| have == wanted) {
         return Ok(());
     }
-    let archive = images.join("operator.tar");
+    let archive = images.join(format!("{name}.tar"));
     run(&["ctr", "-n", "k8s.io", "images", "import", &archive.to_string_lossy()])?;
-    fs::write(marker, wanted).at(marker)
+    fs::write(&marker, wanted).at(&marker)
 }

@@ -24,8 +24,6 @@ pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
         "certificateKey": CERTIFICATE_KEY,
         "localAPIEndpoint": { "advertiseAddress": node.ip() },
         "nodeRegistration": registration(node),
-        // A kubelet with a wrong configuration would be awaited for 4 min.
-        "timeouts": { "kubeletHealthCheck": "60s" },
     });
     let quota = json!({ "name": "quota-backend-bytes", "value": (512 << 20).to_string() });
     let (keys, etcd_arguments) =

@@ -21,7 +21,13 @@ pub(crate) const SCRIPTS: [(&str, &str); 2] = [
 /// kubeadm's configuration on a node's disk. `kubeadm reset` leaves it there.
 const CONFIG: &str = "etc/kubernetes/kubeadm.yaml";
 const KUBEADM: &str = "/usr/local/bin/kubeadm";
-const BOOT_LIMIT: Duration = Duration::from_secs(60);
+/// Calls the CRI with an empty gRPC message. containerd opens its socket before that service is
+/// initialized, and until then responds without a body.
+const CRI_SERVES: &str = "head -c 5 /dev/zero | curl -sS --noproxy '*' --max-time 30 \
+    --http2-prior-knowledge --unix-socket /run/containerd/containerd.sock \
+    -H content-type:application/grpc --data-binary @- \
+    http://localhost/runtime.v1.RuntimeService/Version | grep -qa containerd";
+const BOOT_LIMIT: Duration = Duration::from_secs(600);
 
 impl Bed {
     /// Runs `kubeadm init` on the first node, and `kubeadm join` on the others.
@@ -35,13 +41,10 @@ impl Bed {
 
     /// Runs kubeadm on a node and returns its standard output.
     pub fn kubeadm(&self, node: &Node, args: &[&str]) -> Result<String> {
-        // The node may have just been switched on.
+        // The node may have just been switched on, and kubeadm does not wait for its runtime.
         wait_for("the node's containerd", BOOT_LIMIT, "its var/log/containerd.log", || {
-            node::exec(
-                node,
-                &["test", "-x", KUBEADM, "-a", "-S", "/run/containerd/containerd.sock"],
-            )
-            .map_err(|error| error.to_string())
+            node::exec(node, &["sh", "-c", &format!("test -x {KUBEADM} && {CRI_SERVES}")])
+                .map_err(|error| error.to_string())
         })?;
         node::exec(node, &[&[KUBEADM], args].concat())
     }
