@@ -28,6 +28,9 @@ const APPEND: &str = r#"[{"op":"add","path":"/template/spec/containers/0/args/-"
 /// The API server's own limit for a write is 34 s.
 const DEADLINE: Duration = Duration::from_secs(40);
 const INITIALIZATIONS: &str = "apiserver_watch_cache_initializations_total";
+/// Counts the watches that an API server has ended because they fell behind, as they do when its own
+/// goroutine gets no CPU for 100 ms. That says nothing about etcd.
+const TERMINATIONS: &str = "apiserver_terminated_watchers_total";
 
 /// What the clients saw.
 #[derive(Debug, Default)]
@@ -38,6 +41,8 @@ pub struct Report {
     pub failures: Vec<String>,
     /// Writes that were lost or applied twice, lost watch events, and caches that listed again.
     pub discrepancies: Vec<String>,
+    /// How often a server ended a watch, which was then resumed.
+    pub resumed_watches: u64,
 }
 
 impl Report {
@@ -59,6 +64,9 @@ impl fmt::Display for Report {
             median.as_secs_f64() * 1e3,
             longest.as_secs_f64()
         )?;
+        if self.resumed_watches > 0 {
+            write!(f, "; {} watches were resumed", self.resumed_watches)?;
+        }
         self.failures
             .iter()
             .take(5)
@@ -102,6 +110,7 @@ impl Workload {
         self.stop.send_replace(true);
         let mut all = Report::default();
         for report in self.clients.join_all().await {
+            all.resumed_watches += report.resumed_watches;
             all.waits.extend(report.waits);
             all.failures.extend(report.failures);
             all.discrepancies.extend(report.discrepancies);
@@ -123,13 +132,22 @@ struct Ledger {
     report: Report,
 }
 
+/// What an API server's metrics say about its watch caches.
+#[derive(Default)]
+struct Caches {
+    /// How often each has listed, by series.
+    initializations: BTreeMap<String, String>,
+    /// See [`TERMINATIONS`]. Only those of the workload's resource count.
+    terminations: u64,
+}
+
 struct Client {
     api: Arc<Api>,
     pool: Pool,
     label: String,
     appended: Vec<String>,
     version: String,
-    initializations: BTreeMap<String, String>,
+    caches: Caches,
     ledger: Mutex<Ledger>,
 }
 
@@ -141,15 +159,15 @@ impl Client {
     async fn prepare(api: Arc<Api>) -> Result<Self, HttpError> {
         let label = format!("w{}", SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
         let pool = Pool::new(Arc::clone(&api), 2);
-        let (appended, version, initializations, ledger) = Default::default();
-        let mut client = Self { api, pool, label, appended, version, initializations, ledger };
+        let (appended, version, caches, ledger) = Default::default();
+        let mut client = Self { api, pool, label, appended, version, caches, ledger };
         for _ in 0..APPENDED {
             let created = client.create().await?;
             client.appended.push(text(&created, "/metadata/name"));
             client.version = text(&created, "/metadata/resourceVersion");
         }
         client.ledger().objects = client.appended.iter().map(|name| (name.clone(), 0)).collect();
-        client.initializations = client.initializations().await?;
+        client.caches = client.caches().await?;
         Ok(client)
     }
 
@@ -179,8 +197,7 @@ impl Client {
             .await
     }
 
-    /// The counters of the watch caches, by series.
-    async fn initializations(&self) -> Result<BTreeMap<String, String>, HttpError> {
+    async fn caches(&self) -> Result<Caches, HttpError> {
         let metrics = self.pool.call_within(DEADLINE, Method::GET, "/metrics", None).await?;
         let metrics = String::from_utf8_lossy(&metrics);
         let series = metrics
@@ -192,7 +209,11 @@ impl Client {
         if series.is_empty() {
             Err(HttpError::Transport(format!("there is no metric {INITIALIZATIONS}")))
         } else {
-            Ok(series)
+            let is_ours =
+                |line: &&str| line.starts_with(TERMINATIONS) && line.contains("\"podtemplates\"");
+            let count =
+                metrics.lines().find(is_ours).and_then(|it| it.rsplit_once(' ')?.1.parse().ok());
+            Ok(Caches { initializations: series, terminations: count.unwrap_or(0) })
         }
     }
 
@@ -213,11 +234,14 @@ impl Client {
             }
         };
         let watch = async {
-            let why = self
-                .watch()
-                .await
-                .err()
-                .map_or_else(|| "the server ended it".to_owned(), |error| error.to_string());
+            let mut version = self.version.clone();
+            let why = loop {
+                match self.watch(&mut version).await {
+                    Ok(()) => self.ledger().report.resumed_watches += 1,
+                    Err(error) => break error,
+                }
+                sleep(interval).await;
+            };
             self.ledger()
                 .report
                 .discrepancies
@@ -296,10 +320,11 @@ impl Client {
         Ok(())
     }
 
-    async fn watch(&self) -> Result<(), HttpError> {
+    /// Watches from `version` on, and keeps that up to date.
+    async fn watch(&self, version: &mut String) -> Result<(), HttpError> {
         let path = format!(
-            "{COLLECTION}?watch=1&labelSelector=workload%3D{}&resourceVersion={}",
-            self.label, self.version
+            "{COLLECTION}?watch=1&labelSelector=workload%3D{}&resourceVersion={version}",
+            self.label
         );
         let (mut body, mut buffer) = (self.api.stream(&path).await?.into_body(), Vec::new());
         while let Some(frame) = body.frame().await {
@@ -312,7 +337,11 @@ impl Client {
             while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
                 let event: Value =
                     serde_json::from_slice(buffer.drain(..=end).as_slice()).unwrap_or_default();
-                self.ledger().watched.insert(text(&event, "/object/metadata/resourceVersion"));
+                *version = text(&event, "/object/metadata/resourceVersion");
+                if version.is_empty() {
+                    return Err(HttpError::Transport(event.to_string()));
+                }
+                self.ledger().watched.insert(version.clone());
             }
         }
         Ok(())
@@ -329,7 +358,7 @@ impl Client {
         let list = self
             .call(Method::GET, &format!("?labelSelector=workload%3D{}", self.label), None)
             .await?;
-        let initializations = self.initializations().await?;
+        let Caches { initializations, terminations } = self.caches().await?;
         let appends = |object: &Value| {
             Some(object.pointer("/template/spec/containers/0/args")?.as_array()?.len() - 1)
         };
@@ -361,12 +390,18 @@ impl Client {
         }
         // A cache is also initialized when its CRD is installed again, as by a second adoption.
         let relisted = self
+            .caches
             .initializations
             .iter()
             .filter(|(series, _)| !series.contains("etcd.database.coreos.com"))
             .filter(|(series, count)| initializations.get(*series) != Some(count))
             .count();
         found.extend((relisted > 0).then(|| format!("{relisted} watch caches listed again")));
+        let explained = terminations.saturating_sub(self.caches.terminations);
+        let ended = ledger.report.resumed_watches.saturating_sub(explained);
+        found.extend(
+            (ended > 0).then(|| format!("{ended} watches ended that had not fallen behind")),
+        );
         Ok(found)
     }
 }
