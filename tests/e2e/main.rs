@@ -9,6 +9,7 @@ mod healing;
 mod history;
 mod inputs;
 mod install;
+mod journey;
 mod kubeadm;
 mod maintenance;
 mod pivot;

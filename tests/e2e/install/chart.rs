@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::User;
+use crate::support::user::User;
 
 #[test]
 #[ignore = "needs a test bed"]

@@ -1,6 +1,6 @@
 //! `etcd-operator install`, with the flags of the README.
 
-use super::{IMAGE, User};
+use crate::support::user::{IMAGE, User};
 use crate::support::{assert_clean, light_load, text_of};
 
 #[test]

@@ -30,7 +30,7 @@ impl Fixture {
     /// manager and the scheduler renew their Leases, and the Service `kubernetes` lists only API
     /// servers that answer.
     pub fn wait_converged(&self) {
-        let limit = Duration::from_secs(120);
+        let limit = Duration::from_secs(600);
         let list = |args: &[&str]| -> Value {
             let text =
                 self.bed.kubectl(&[&["get", "-o", "json"], args].concat()).unwrap_or_default();

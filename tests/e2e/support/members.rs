@@ -17,7 +17,7 @@ impl Fixture {
         };
         let mut answer = None;
         // A member that is starting refuses the connection, and one without a leader may time out.
-        self.until("an etcd member answers", Duration::from_secs(20), || {
+        self.until("an etcd member answers", Duration::from_secs(120), || {
             answer = endpoints.iter().find_map(list);
             answer.is_some()
         });

@@ -19,6 +19,7 @@ pub mod space;
 pub mod standalone;
 mod start;
 pub mod usage;
+pub mod user;
 mod witness;
 pub mod workload;
 

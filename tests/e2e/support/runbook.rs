@@ -20,7 +20,13 @@ impl Runbook {
     /// The page with this file name.
     #[must_use]
     pub fn page(fixture: &Fixture, file: &str) -> Self {
-        let name = format!("docs/runbooks/{file}");
+        Self::of_manual(fixture, &format!("runbooks/{file}"))
+    }
+
+    /// The page with this path below `docs/`.
+    #[must_use]
+    pub fn of_manual(fixture: &Fixture, path: &str) -> Self {
+        let name = format!("docs/{path}");
         let text = std::fs::read_to_string(fixture.bed.layout.checkout.join(&name))
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         Self { name, text }
@@ -93,6 +99,14 @@ impl Runbook {
         let mut command = Command::new("bash");
         command.args(["-c", &filled]).env("PATH", path).env("KUBECONFIG", layout.kubeconfig());
         report("an admin", &filled, &command.output().unwrap())
+    }
+
+    /// All its commands.
+    #[must_use]
+    pub fn script(&self) -> String {
+        let script = Vec::from_iter(self.code_lines()).join("\n");
+        assert!(!script.is_empty(), "{} has no commands", self.name);
+        script
     }
 
     /// The lines of its fenced code blocks, without indentation.

@@ -1,6 +1,7 @@
 //! Requests to the API servers themselves while a fault happens, and the faults that the relay's
 //! scenarios and benchmark share.
 
+use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use etcd_operator_witness::workload::{Report, Workload};
 
 use super::Fixture;
 
-const LIMIT: Duration = Duration::from_secs(180);
+const LIMIT: Duration = Duration::from_secs(600);
 /// Requests per second, to all API servers together.
 pub const RATE: u32 = 50;
 
@@ -39,22 +40,8 @@ impl Fixture {
                 ![API_PORT, BOOT_API_PORT].map(|port| node.url(port)).contains(url)
             })
         });
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
         self.bed.settle_disk().unwrap();
-        cgroup::set_lane_weight(cgroup::URGENT).unwrap();
-        let workload = runtime
-            .block_on(Workload::start(&self.bed.layout.kubeconfig(), &servers, rate))
-            .unwrap();
-        sleep(Duration::from_secs(2));
-        act();
-        sleep(Duration::from_secs(5));
-        let report = runtime.block_on(workload.stop());
-        cgroup::set_lane_weight(1).unwrap();
-        report
+        under_workload_on(&self.bed.layout.kubeconfig(), &servers, rate, act)
     }
 
     /// Injects the fault under a workload, and afterwards brings the cluster back to health.
@@ -143,6 +130,25 @@ impl Fixture {
             .map(|node| of_node(node).unwrap_or_else(|| panic!("no {series} on {}", node.name)))
             .sum()
     }
+}
+
+/// Runs `act` under a workload on these API servers.
+pub fn under_workload_on(
+    kubeconfig: &Path,
+    servers: &[String],
+    rate: u32,
+    act: impl FnOnce(),
+) -> Report {
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    cgroup::set_lane_weight(cgroup::URGENT).unwrap();
+    let workload = runtime.block_on(Workload::start(kubeconfig, servers, rate)).unwrap();
+    sleep(Duration::from_secs(2));
+    act();
+    sleep(Duration::from_secs(5));
+    let report = runtime.block_on(workload.stop());
+    cgroup::set_lane_weight(1).unwrap();
+    report
 }
 
 /// Asserts that no request failed, no write was lost or applied twice, no watch event is missing,

@@ -1,0 +1,109 @@
+//! The operator's main job from end to end: from the package, with default settings, and by the
+//! commands of `docs/installers.md`.
+
+use std::time::Duration;
+
+use etcd_operator_bed::layout::{API_PORT, Node};
+use etcd_operator_bed::node;
+
+use crate::support::Fixture;
+use crate::support::backups::{assert_has_backup, create_marker};
+use crate::support::objects::{NAMESPACE, get, kubectl, status, wait_ready};
+use crate::support::runbook::{FOLDER, Runbook};
+use crate::support::user::{IMAGE, User};
+use crate::support::workload::{assert_unnoticed, under_workload_on};
+
+const LIMIT: Duration = Duration::from_secs(900);
+/// Requests per second. The client does not wait for responses, so a slow machine must manage this.
+const RATE: u32 = 20;
+
+#[test]
+#[ignore = "needs the test bed"]
+fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
+    let mut user = User::with_release_files();
+    let nodes = user.fixture.bed.options().all();
+    // The bed has done this for cp1, and the operator will do it for cp3.
+    install_relay(&user, &nodes[1]);
+    user.run(&script(&user.fixture, "Install the operator"));
+    pivot(&user);
+    hand_over(&mut user.fixture, &nodes);
+
+    let fixture = &user.fixture;
+    unnoticed(fixture, "scale to 3", None, || drop(user.run(&script(fixture, "Scale"))));
+    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    wipe(fixture, &nodes[2]);
+    restore(&user);
+
+    kubectl(fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
+    unnoticed(fixture, "scale to 1", None, || fixture.scale(1, LIMIT));
+    assert_has_backup(fixture);
+    assert!(get(fixture, "etcdbackup", "default").is_null(), "the deleted backup is back");
+}
+
+/// The commands of a section of the page, with its variables set.
+fn script(fixture: &Fixture, heading: &str) -> String {
+    let commands = Runbook::of_manual(fixture, "installers.md").section(heading).script();
+    let (boot, version) = (fixture.boot_endpoint(), fixture.bed.options().etcd_version());
+    format!(
+        "BOOT='{boot}' IMAGE={IMAGE} ETCD_REPOSITORY=etcd.test/etcd ETCD_VERSION={version}\n{commands}"
+    )
+}
+
+fn unnoticed(fixture: &Fixture, what: &str, spared: Option<&Node>, act: impl FnOnce()) {
+    assert_unnoticed(what, &fixture.under_workload(spared, RATE, act));
+}
+
+fn install_relay(user: &User, on: &Node) {
+    let folder = user.fixture.bed.layout.disk(on, FOLDER);
+    user.run(&format!("cp etcd-operator etcd-ca.* '{}'", folder.display()));
+    let commands = script(&user.fixture, "Start boot etcd");
+    node::exec(on, &["bash", "-ec", &format!("cd /{FOLDER}; PATH=$PWD; {commands}")]).unwrap();
+}
+
+fn pivot(user: &User) {
+    let fixture = &user.fixture;
+    unnoticed(fixture, "pivot", None, || drop(user.run(&script(fixture, "Request the pivot"))));
+    // bootkube waits for these two.
+    assert_eq!(fixture.cluster()["status"]["phase"], "Running");
+    assert_eq!(fixture.members(), ["cp1-1"]);
+    assert!(get(fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
+}
+
+/// The client uses the temporary API server until the permanent ones serve, and then those.
+fn hand_over(fixture: &mut Fixture, nodes: &[Node]) {
+    let start = || fixture.bed.start_permanent_control_plane(&[]).unwrap();
+    unnoticed(fixture, "start of the permanent control plane", None, start);
+    let servers = Vec::from_iter(nodes.iter().map(|node| node.url(API_PORT)));
+    let kubeconfig = fixture.bed.layout.kubeconfig();
+    let finish = || fixture.bed.finish_handover().unwrap();
+    assert_unnoticed("handover", &under_workload_on(&kubeconfig, &servers, RATE, finish));
+}
+
+fn wipe(fixture: &Fixture, victim: &Node) {
+    unnoticed(fixture, "a wiped member", Some(victim), || {
+        fixture.bed.wipe(victim).unwrap();
+        fixture.bed.start(std::slice::from_ref(victim)).unwrap();
+        fixture.until("it is replaced", LIMIT, || fixture.members() == ["cp1-1", "cp2-1", "cp3-2"]);
+        wait_ready(fixture, "kube-etcd", 3, LIMIT);
+    });
+    fixture.until_api_servers_are_ready();
+}
+
+/// A restore undoes writes on purpose, so two markers take the client's place.
+fn restore(user: &User) {
+    let fixture = &user.fixture;
+    create_marker(fixture, "before-the-backup");
+    create_marker(fixture, "after-the-backup");
+    user.run(
+        "revision=$(kubectl -n kube-system get configmap before-the-backup -o jsonpath={.metadata.resourceVersion})
+         kubectl etcd restore default --to $revision --may-lose-writes --timeout 900",
+    );
+    fixture.until("the members have rejoined", LIMIT, || {
+        let status = status(fixture, "etcd", "kube-etcd");
+        status["lineage"] == 2 && status["size"] == 3 && fixture.members().len() == 3
+    });
+    fixture.until_api_servers_are_ready();
+    fixture.wait_converged();
+    fixture.wait_for("Ready", LIMIT);
+    assert_has_backup(fixture);
+}
