@@ -1,4 +1,4 @@
-//! A cluster that the release 4129e36 adopted is upgraded to today's operator, and released.
+//! A cluster that an earlier release adopted is upgraded to today's operator, and released.
 
 use std::time::Duration;
 
@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::support::Fixture;
-use crate::support::objects::{NAMESPACE, kubectl, status};
+use crate::support::backups::create_marker;
+use crate::support::objects::{NAMESPACE, get, kubectl, status};
 use crate::support::on_node::OPERATOR;
 use crate::support::workload::{RATE, assert_unnoticed};
 
@@ -36,12 +37,35 @@ fn the_release_ignores_the_files_of_format_3() {
 fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
     let fixture = Fixture::kubeadm(3);
     let manifests = fixture.manifests();
-    adopt_with_the_release(&fixture);
+    adopt_with_the_release(&fixture, "4129e36");
     upgrade(&fixture, || install_today(&fixture));
+    assert!(get(&fixture, "etcdbackup", "default").is_null(), "the upgrade has created a backup");
 
     assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
     assert_eq!(fixture.manifests(), manifests);
     fixture.bed.options().all().iter().for_each(|node| fixture.assert_left_to_kubeadm(node));
+}
+
+#[test]
+#[ignore = "needs the test bed"]
+fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
+    let fixture = Fixture::kubeadm(1);
+    adopt_with_the_release(&fixture, "50cd836");
+    fixture.until("the release records", LIMIT, || {
+        status(&fixture, "etcdbackup", "default")["recordings"][0]["windows"].is_array()
+    });
+    create_marker(&fixture, "lost");
+    kubectl(&fixture, &["delete", "configmap/lost", "-n", NAMESPACE]);
+    upgrade(&fixture, || install_today(&fixture));
+
+    fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
+    fixture.assert_has_marker("lost");
+    assert!(fixture.cluster()["status"]["defaultBackup"].is_null());
+    kubectl(&fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
+    fixture.patch_spec(&json!({"defaultBackup": true}));
+    fixture.until("one is created on request", LIMIT, || {
+        get(&fixture, "etcdbackup", "default").is_object()
+    });
 }
 
 /// An upgrade replaces only a relay's worker, so this one keeps the release's supervisor, and the
@@ -50,7 +74,7 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 #[ignore = "needs a test bed"]
 fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     let fixture = Fixture::kubeadm(1);
-    adopt_with_the_release(&fixture);
+    adopt_with_the_release(&fixture, "4129e36");
     // The bed must not hide the limit, which that release does not raise.
     let worker = faults::find(&fixture.bed.options().all()[0], Process::Relay).unwrap()[0];
     let limits = std::fs::read_to_string(format!("/proc/{worker}/limits")).unwrap();
@@ -70,8 +94,8 @@ fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     assert_all_are_served(&fixture);
 }
 
-fn adopt_with_the_release(fixture: &Fixture) {
-    fixture.bed.load_release("4129e36").unwrap();
+fn adopt_with_the_release(fixture: &Fixture, commit: &str) {
+    fixture.bed.load_release(commit).unwrap();
     fixture.adopt(&["--allow-pause"]);
     // Importing an image would delay the requests of a workload.
     fixture.bed.load_operator().unwrap();

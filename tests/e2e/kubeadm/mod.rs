@@ -3,6 +3,7 @@
 mod adopt_and_release;
 mod bad_day;
 mod by_hand;
+mod by_manifest;
 mod certificates;
 mod cluster_api;
 mod findings;

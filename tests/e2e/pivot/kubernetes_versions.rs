@@ -41,6 +41,14 @@ fn assert_pivots(fixture: &Fixture, etcd: &str, pivot: impl FnOnce()) {
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 }
 
+/// The agents can report only if their tokens name their nodes.
+#[test]
+#[ignore = "needs the test bed"]
+fn kubernetes_1_30_pivots_through_a_relay() {
+    let fixture = on("1.30", ApiServerEtcd::Relay);
+    assert_pivots(&fixture, "3.5.", || fixture.pivot(3));
+}
+
 /// The bed leaves the gate APIServerTracing on where there is a relay.
 #[test]
 #[ignore = "needs a test bed"]
