@@ -16,7 +16,7 @@ use crate::{
     binaries, config, faults, images, lb, lock, manifests, network, node, pki, prereq, relay, state,
 };
 
-/// How long the first `/readyz` may take: three nodes on a busy machine of two cores.
+/// How long the first `/readyz` may take. The bed's limits only end a hang.
 const API_LIMIT: Duration = Duration::from_secs(600);
 /// How long nodes may take to become Ready after that.
 const READY_LIMIT: Duration = Duration::from_secs(600);

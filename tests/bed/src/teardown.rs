@@ -73,7 +73,9 @@ pub(crate) fn remove_files(dir: &Path) -> Result<()> {
             fs::remove_dir_all(&path).at(&path)?;
         }
     }
-    for name in ["admin.kubeconfig", "bed.json", "state.json", "haproxy.log"] {
+    for name in
+        ["admin.kubeconfig", "bed.json", "state.json", "haproxy.log", "images/loaded.sha256"]
+    {
         let path = dir.join(name);
         if path.exists() {
             fs::remove_file(&path).at(&path)?;
