@@ -114,6 +114,13 @@ spec:
                 x-kubernetes-validations:
                 - message: 'spec.backupEncryption.recipients: the key in identitySecret is itself inside the backups, and is lost with the cluster; add a second recipient, whose private key you keep elsewhere'
                   rule: '!has(self.identitySecret) || self.recipients.exists(key, key != self.recipients[0])'
+              defaultBackup:
+                description: |-
+                  Whether the operator creates the continuous EtcdBackup `default` on the nodes. If unset, it
+                  does at the end of a pivot or an adoption; true also asks for it in an existing datastore.
+                  It is created only once, and false does not delete it. Ignored for a standalone cluster.
+                nullable: true
+                type: boolean
               etcd:
                 description: |-
                   Configuration of etcd. Unset fields use etcd's defaults, except for the quota. A change
@@ -324,7 +331,8 @@ spec:
                       type: string
                     description: |-
                       Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
-                      `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`.
+                      `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`, for
+                      which the empty value matches any.
                     type: object
                   persistentVolumeClaimSpec:
                     description: 'Ignored: the data is stored on the node''s disk.'
@@ -507,6 +515,12 @@ spec:
               currentVersion:
                 default: ''
                 description: Version of etcd that all members run.
+                type: string
+              defaultBackup:
+                description: |-
+                  State of the EtcdBackup `default`: Pending or Created. It stays Created if the EtcdBackup is
+                  deleted. Absent if the operator is not going to create one.
+                nullable: true
                 type: string
               endpoints:
                 description: Client URLs of the ready voting members. Once set, the list never becomes empty.

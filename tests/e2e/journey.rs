@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(900);
 const RATE: u32 = 20;
 
 #[test]
-#[ignore = "needs the test bed"]
+#[ignore = "needs a test bed"]
 fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
     let mut user = User::with_release_files();
     let nodes = user.fixture.bed.options().all();

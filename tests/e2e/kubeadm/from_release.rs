@@ -47,7 +47,7 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 }
 
 #[test]
-#[ignore = "needs the test bed"]
+#[ignore = "needs a test bed"]
 fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
     let fixture = Fixture::kubeadm(1);
     adopt_with_the_release(&fixture, "50cd836");

@@ -43,7 +43,7 @@ fn assert_pivots(fixture: &Fixture, etcd: &str, pivot: impl FnOnce()) {
 
 /// The agents can report only if their tokens name their nodes.
 #[test]
-#[ignore = "needs the test bed"]
+#[ignore = "needs a test bed"]
 fn kubernetes_1_30_pivots_through_a_relay() {
     let fixture = on("1.30", ApiServerEtcd::Relay);
     assert_pivots(&fixture, "3.5.", || fixture.pivot(3));

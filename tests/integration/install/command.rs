@@ -133,7 +133,7 @@ fn waiting_reports_why_the_operator_is_not_running() {
 }
 
 #[test]
-#[ignore = "needs etcd and kube-apiserver"]
+#[ignore = "needs etcd and Kubernetes"]
 fn a_pod_that_cannot_be_scheduled_is_reported_at_once() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
