@@ -106,7 +106,7 @@ under_load() {
     local servers
     servers=$(described "[.nodes, .api.servers] | transpose | map(select(.[0].name != \"$1\")[1] | values) | join(\",\")")
     # Without relays, some requests fail when a node does.
-    "$built/workload" --server "$servers" --rate 20 --after 3 -- bash -euo pipefail -c "$(declare -f; declare -p bed log); ${*:2}" ||
+    "$built/workload" --server "$servers" --rate 30 --max-in-flight 4 --after 3 -- bash -euo pipefail -c "$(declare -f; declare -p bed log); ${*:2}" ||
         { [ $? = 1 ] && [ "${API_SERVER_ETCD:?}" != relay ]; }
 }
 

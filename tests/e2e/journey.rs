@@ -9,13 +9,11 @@ use etcd_operator_bed::node;
 use crate::support::Fixture;
 use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::objects::{NAMESPACE, get, kubectl, status, wait_ready};
-use crate::support::runbook::{FOLDER, Runbook};
+use crate::support::runbook::Runbook;
 use crate::support::user::{IMAGE, User};
-use crate::support::workload::{assert_unnoticed, under_workload_on};
+use crate::support::workload::{ADAPTIVE, assert_unnoticed, under_workload_on};
 
 const LIMIT: Duration = Duration::from_secs(900);
-/// Requests per second. The client does not wait for responses, so a slow machine must manage this.
-const RATE: u32 = 20;
 
 #[test]
 #[ignore = "needs a test bed"]
@@ -40,21 +38,25 @@ fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
     assert!(get(fixture, "etcdbackup", "default").is_null(), "the deleted backup is back");
 }
 
-/// The commands of a section of the page, with its variables set.
+/// The commands of a section of the page, with the bed's addresses and images.
 fn script(fixture: &Fixture, heading: &str) -> String {
-    let commands = Runbook::of_manual(fixture, "installers.md").section(heading).script();
-    let (boot, version) = (fixture.boot_endpoint(), fixture.bed.options().etcd_version());
-    format!(
-        "BOOT='{boot}' IMAGE={IMAGE} ETCD_REPOSITORY=etcd.test/etcd ETCD_VERSION={version}\n{commands}"
-    )
+    Runbook::of_manual(fixture, "installers.md")
+        .section(heading)
+        .script()
+        .replace("https://10.0.0.1:12379", &fixture.boot_endpoint())
+        .replace(concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION")), IMAGE)
+        .replace("registry.k8s.io/etcd", "etcd.test/etcd")
+        .replace("3.6.16", fixture.bed.options().etcd_version())
 }
 
 fn unnoticed(fixture: &Fixture, what: &str, spared: Option<&Node>, act: impl FnOnce()) {
-    assert_unnoticed(what, &fixture.under_workload(spared, RATE, act));
+    assert_unnoticed(what, &fixture.under_workload(spared, ADAPTIVE, act));
 }
 
 fn install_relay(user: &User, on: &Node) {
+    const FOLDER: &str = "var/lib/installer";
     let folder = user.fixture.bed.layout.disk(on, FOLDER);
+    std::fs::create_dir(&folder).unwrap();
     user.run(&format!("cp etcd-operator etcd-ca.* '{}'", folder.display()));
     let commands = script(&user.fixture, "Start boot etcd");
     node::exec(on, &["bash", "-ec", &format!("cd /{FOLDER}; PATH=$PWD; {commands}")]).unwrap();
@@ -76,7 +78,7 @@ fn hand_over(fixture: &mut Fixture, nodes: &[Node]) {
     let servers = Vec::from_iter(nodes.iter().map(|node| node.url(API_PORT)));
     let kubeconfig = fixture.bed.layout.kubeconfig();
     let finish = || fixture.bed.finish_handover().unwrap();
-    assert_unnoticed("handover", &under_workload_on(&kubeconfig, &servers, RATE, finish));
+    assert_unnoticed("handover", &under_workload_on(&kubeconfig, &servers, ADAPTIVE, finish));
 }
 
 fn wipe(fixture: &Fixture, victim: &Node) {

@@ -4,9 +4,10 @@ use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::node;
 
 use crate::support::Fixture;
-use crate::support::kubeadm::LIMIT;
+use crate::support::kubeadm::{ADOPT, LIMIT};
+use crate::support::objects::get;
 use crate::support::on_node::OPERATOR;
-use crate::support::workload::{Fault, RATE, assert_unnoticed};
+use crate::support::workload::{ADAPTIVE, Fault, RATE, assert_unnoticed};
 
 #[test]
 #[ignore = "needs a test bed"]
@@ -47,22 +48,27 @@ fn one_node_is_checked_adopted_and_released() {
     let node = &fixture.bed.options().all()[0];
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
 
-    let report = fixture.adopt(&["--check"]);
+    let adopt = |args: &[&str]| fixture.succeed(fixture.operator_command(&ADOPT).args(args));
+    let report = adopt(&["--check"]);
     assert!(report.contains("The API would pause for about"), "{report}");
     assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
     assert_eq!(fixture.files(node, "var/lib/etcd"), ["member"]);
 
     // etcd closes its two listeners in random order. `RUNS=10` is likely to see both.
     for _ in 0..std::env::var("RUNS").map_or(1, |runs| runs.parse().unwrap()) {
-        let adoption = fixture.under_workload(None, RATE, || drop(fixture.adopt(&[])));
+        let adoption = fixture.under_workload(None, ADAPTIVE, || drop(adopt(&[])));
         assert_unnoticed("adopt", &adoption);
         assert!(fixture.has_stand_in(node) && fixture.is_held(node));
-        assert!(fixture.adopt(&[]).contains("Adopted 1 member."));
+        assert!(adopt(&[]).contains("Adopted 1 member."));
+        assert!(get(&fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
         // Monitoring finds the pod by its labels, and scrapes its node at kubeadm's port.
         let metrics = node::exec(node, &["curl", "-sS", "http://127.0.0.1:2381/metrics"]).unwrap();
         assert!(metrics.contains("etcd_server_has_leader 1"));
 
-        assert_unnoticed("release", &fixture.under_workload(None, RATE, || fixture.release(&[])));
+        assert_unnoticed(
+            "release",
+            &fixture.under_workload(None, ADAPTIVE, || fixture.release(&[])),
+        );
         assert_eq!(fixture.untouched(), before);
         assert_eq!(fixture.manifests(), manifests);
         fixture.assert_left_to_kubeadm(node);

@@ -8,13 +8,15 @@ use std::time::Duration;
 use etcd_operator_bed::cgroup;
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::{API_PORT, BOOT_API_PORT, Node};
-use etcd_operator_witness::workload::{Report, Workload};
+use etcd_operator_witness::workload::{Pace, Report, Workload};
 
 use super::Fixture;
 
 const LIMIT: Duration = Duration::from_secs(600);
 /// Requests per second, to all API servers together.
 pub const RATE: u32 = 50;
+/// For the scenarios of `make test`, which must not overload a slow machine.
+pub const ADAPTIVE: Pace = Pace { rate: 30, max_in_flight: 4 };
 
 /// A fault in a cluster of three nodes, each with an API server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,7 +35,12 @@ pub enum Fault {
 
 impl Fixture {
     /// Runs `act` under a workload on the API servers of all nodes but `spared`.
-    pub fn under_workload(&self, spared: Option<&Node>, rate: u32, act: impl FnOnce()) -> Report {
+    pub fn under_workload(
+        &self,
+        spared: Option<&Node>,
+        pace: impl Into<Pace>,
+        act: impl FnOnce(),
+    ) -> Report {
         let mut servers = self.bed.state.api_servers().unwrap();
         servers.retain(|url| {
             spared.is_none_or(|node| {
@@ -41,7 +48,7 @@ impl Fixture {
             })
         });
         self.bed.settle_disk().unwrap();
-        under_workload_on(&self.bed.layout.kubeconfig(), &servers, rate, act)
+        under_workload_on(&self.bed.layout.kubeconfig(), &servers, pace.into(), act)
     }
 
     /// Injects the fault under a workload, and afterwards brings the cluster back to health.
@@ -136,13 +143,13 @@ impl Fixture {
 pub fn under_workload_on(
     kubeconfig: &Path,
     servers: &[String],
-    rate: u32,
+    pace: Pace,
     act: impl FnOnce(),
 ) -> Report {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     cgroup::set_lane_weight(cgroup::URGENT).unwrap();
-    let workload = runtime.block_on(Workload::start(kubeconfig, servers, rate)).unwrap();
+    let workload = runtime.block_on(Workload::start(kubeconfig, servers, pace)).unwrap();
     sleep(Duration::from_secs(2));
     act();
     sleep(Duration::from_secs(5));

@@ -67,6 +67,8 @@ pub struct Api {
     h2: TlsConnector,
     h1: TlsConnector,
     token: Option<String>,
+    connect_timeout: Duration,
+    ping_timeout: Duration,
 }
 
 impl Api {
@@ -91,7 +93,21 @@ impl Api {
         let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
         let h2 = TlsConnector::from(Arc::new(tls(access, b"h2")?));
         let h1 = TlsConnector::from(Arc::new(tls(access, b"http/1.1")?));
-        Ok(Api { authority, address, name, h2, h1, token: access.token.clone() })
+        Ok(Api {
+            authority,
+            address,
+            name,
+            h2,
+            h1,
+            token: access.token.clone(),
+            connect_timeout: CONNECT_TIMEOUT,
+            ping_timeout: KEEP_ALIVE,
+        })
+    }
+
+    /// For a client that has no other server to turn to, and so gains nothing by giving up early.
+    pub fn with_timeouts(self, timeout: Duration) -> Self {
+        Self { connect_timeout: timeout, ping_timeout: timeout, ..self }
     }
 
     /// Host and port.
@@ -108,10 +124,10 @@ impl Api {
             tcp.set_nodelay(true)?;
             connector.connect(self.name.clone(), tcp).await
         };
-        match within(CONNECT_TIMEOUT, opening).await {
+        match within(self.connect_timeout, opening).await {
             Some(Ok(stream)) => Ok(TokioIo::new(stream)),
             Some(Err(error)) => Err(HttpError::Connect(error.to_string())),
-            None => Err(HttpError::Connect(format!("not open after {CONNECT_TIMEOUT:?}"))),
+            None => Err(HttpError::Connect(format!("not open after {:?}", self.connect_timeout))),
         }
     }
 
@@ -121,7 +137,7 @@ impl Api {
         builder
             .timer(TokioTimer::new())
             .keep_alive_interval(KEEP_ALIVE)
-            .keep_alive_timeout(KEEP_ALIVE)
+            .keep_alive_timeout(self.ping_timeout)
             .keep_alive_while_idle(true);
         let (sender, connection) =
             builder.handshake(io).await.map_err(|error| HttpError::Connect(with_causes(&error)))?;
@@ -137,9 +153,9 @@ impl Api {
             http1::handshake(io).await.map_err(|error| HttpError::Connect(with_causes(&error)))?;
         tokio::spawn(async move { drop(connection.await) });
         let request = self.request(Method::GET, path.to_string(), None)?;
-        let response = match within(KEEP_ALIVE * 2, sender.send_request(request)).await {
+        let response = match within(self.ping_timeout * 2, sender.send_request(request)).await {
             Some(answer) => answer.map_err(|error| HttpError::Transport(with_causes(&error)))?,
-            None => return Err(HttpError::Timeout(KEEP_ALIVE * 2)),
+            None => return Err(HttpError::Timeout(self.ping_timeout * 2)),
         };
         if response.status().is_success() {
             Ok(response)

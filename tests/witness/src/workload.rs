@@ -1,4 +1,4 @@
-//! Sends non-idempotent requests directly to API servers, in an open loop and without retries.
+//! Sends non-idempotent requests directly to API servers, without retries.
 //!
 //! Creates use `generateName` and appends repeat one value, so a write that is applied twice shows
 //! in the final count. Each server has its own PodTemplates, which nothing in a cluster acts on,
@@ -75,6 +75,22 @@ impl fmt::Display for Report {
     }
 }
 
+/// How fast requests are sent.
+#[derive(Clone, Copy, Debug)]
+pub struct Pace {
+    /// Requests per second, to all servers together.
+    pub rate: u32,
+    /// No request is sent to a server that has not answered this many.
+    pub max_in_flight: usize,
+}
+
+impl From<u32> for Pace {
+    /// An open loop, which overloads a server that is slower than the rate.
+    fn from(rate: u32) -> Self {
+        Self { rate, max_in_flight: usize::MAX }
+    }
+}
+
 /// A workload that is running.
 pub struct Workload {
     stop: watch::Sender<bool>,
@@ -82,14 +98,14 @@ pub struct Workload {
 }
 
 impl Workload {
-    /// Starts `rate` requests per second, shared among the servers.
+    /// Starts sending requests to the servers.
     ///
     /// # Errors
     /// If the kubeconfig is unusable, or a server does not accept the first objects.
     pub async fn start(
         kubeconfig: &Path,
         servers: &[String],
-        rate: u32,
+        Pace { rate, max_in_flight }: Pace,
     ) -> Result<Self, WitnessError> {
         let (stop, mut clients) = (watch::Sender::new(false), JoinSet::new());
         let interval = Duration::from_secs(servers.len() as u64) / rate.max(1);
@@ -97,10 +113,10 @@ impl Workload {
             let unusable = |reason: String| WitnessError::Setup { server: server.clone(), reason };
             let api = Api::new(&Access { server: server.clone(), ..Access::read(kubeconfig)? })
                 .map_err(unusable)?;
-            let client = Client::prepare(Arc::new(api))
+            let client = Client::prepare(Arc::new(api.with_timeouts(DEADLINE)))
                 .await
                 .map_err(|error| unusable(error.to_string()))?;
-            clients.spawn(Arc::new(client).run(interval, stop.subscribe()));
+            clients.spawn(Arc::new(client).run(interval, max_in_flight, stop.subscribe()));
         }
         Ok(Self { stop, clients })
     }
@@ -217,7 +233,12 @@ impl Client {
         }
     }
 
-    async fn run(self: Arc<Self>, interval: Duration, mut stop: watch::Receiver<bool>) -> Report {
+    async fn run(
+        self: Arc<Self>,
+        interval: Duration,
+        max_in_flight: usize,
+        mut stop: watch::Receiver<bool>,
+    ) -> Report {
         let requests = async {
             let (mut due, mut in_flight) = (Instant::now(), JoinSet::new());
             for number in 0.. {
@@ -226,6 +247,10 @@ impl Client {
                     _ = stop.changed() => break,
                 };
                 due += interval;
+                if in_flight.len() >= max_in_flight {
+                    in_flight.join_next().await;
+                    due = due.max(Instant::now());
+                }
             }
             in_flight.join_all().await;
             let limit = Instant::now() + DEADLINE;

@@ -5,6 +5,7 @@ KUBELET_KUBEADM_ARGS=
 # shellcheck source=/dev/null
 [ ! -e /var/lib/kubelet/kubeadm-flags.env ] || . /var/lib/kubelet/kubeadm-flags.env
 echo $$ > /run/kubelet.pid
+# kubeadm drops an empty enforceNodeAllocatable from the file, and the kubelet of 1.30 rejects "none" here.
 # shellcheck disable=SC2086
 exec kubelet --bootstrap-kubeconfig=/etc/kubernetes/bootstrap-kubelet.conf --kubeconfig=/etc/kubernetes/kubelet.conf \
-    --config=/var/lib/kubelet/config.yaml $KUBELET_KUBEADM_ARGS "$@"
+    --config=/var/lib/kubelet/config.yaml --enforce-node-allocatable= $KUBELET_KUBEADM_ARGS "$@"

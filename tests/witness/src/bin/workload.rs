@@ -5,7 +5,7 @@ use std::process::{Command, ExitCode};
 use std::time::Duration;
 
 use clap::Parser;
-use etcd_operator_witness::workload::Workload;
+use etcd_operator_witness::workload::{Pace, Workload};
 
 /// Sends creates, appends, deletes and reads to API servers while a command runs. Exit code: 0 if
 /// the run is clean, 1 if not, 2 if it could not run.
@@ -20,6 +20,9 @@ struct Arguments {
     /// Requests per second, to all servers together
     #[arg(long, default_value_t = 50)]
     rate: u32,
+    /// Most requests in flight to each server [default: no limit]
+    #[arg(long)]
+    max_in_flight: Option<usize>,
     /// Seconds to continue after the command has exited
     #[arg(long, default_value_t = 10)]
     after: u64,
@@ -30,8 +33,9 @@ struct Arguments {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
-    let Arguments { kubeconfig, servers, rate, after, command } = Arguments::parse();
-    let workload = match Workload::start(&kubeconfig, &servers, rate).await {
+    let Arguments { kubeconfig, servers, rate, max_in_flight, after, command } = Arguments::parse();
+    let pace = Pace { rate, max_in_flight: max_in_flight.unwrap_or(usize::MAX) };
+    let workload = match Workload::start(&kubeconfig, &servers, pace).await {
         Ok(workload) => workload,
         Err(error) => {
             eprintln!("workload: {error}");
