@@ -27,8 +27,8 @@ spec:
       dnsPolicy: Default
       # The agent finds boot etcd's process and signals it.
       hostPID: true
-      nodeSelector:
-        kubernetes.io/os: linux
+      # Empty, because `install` of 0.3.0 would keep a selector and drop the affinity. Overlays may patch it.
+      nodeSelector: {}
       affinity:
         # Unlike a node selector, this matches any value of the label.
         nodeAffinity:

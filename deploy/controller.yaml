@@ -30,8 +30,8 @@ spec:
       # etcd and its operator must not need CNI, DNS or kube-proxy.
       hostNetwork: true
       dnsPolicy: Default
-      nodeSelector:
-        kubernetes.io/os: linux
+      # Empty, because `install` of 0.3.0 would keep a selector and drop the affinity. Overlays may patch it.
+      nodeSelector: {}
       tolerations:
         # The first matching toleration applies. Both replicas may be on a failed node, so they must be evicted from it.
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 60}

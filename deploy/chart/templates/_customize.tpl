@@ -63,7 +63,7 @@ Each takes a list of the root context and the object.
   {{- $_ := set . "mountPath" (get $paths .name) -}}
 {{- end -}}
 {{- if ($values.kubeadm).enabled -}}
-  {{- $dir := $values.kubeadm.certificatesDir -}}
+  {{- $dir := $values.kubeadm.certificatesDir | default "/etc/kubernetes/pki/etcd" -}}
   {{- $_ := set $pod "volumes" (append $pod.volumes (dict "name" "kubeadm-pki" "hostPath" (dict "path" $dir "type" "DirectoryOrCreate"))) -}}
   {{- $_ = set $container "volumeMounts" (append $container.volumeMounts (dict "name" "kubeadm-pki" "mountPath" $dir "readOnly" true)) -}}
 {{- end -}}

@@ -22,13 +22,12 @@ const NODE_AFFINITY: &str = "/spec/template/spec/affinity/nodeAffinity";
 /// Keeps the nodes that the installed workload selects. Up to 0.3.0 the default was the empty value
 /// of the control-plane label, which becomes any value.
 pub(super) fn keep_nodes(workload: &mut Value, installed: &Value) {
-    let labels = |of: &Value| of.pointer(SELECTOR).and_then(Value::as_object).cloned();
-    let mut selector = labels(installed).unwrap_or_default();
+    let mut selector =
+        installed.pointer(SELECTOR).and_then(Value::as_object).cloned().unwrap_or_default();
     if let Some(affinity) = installed.pointer(NODE_AFFINITY) {
         set(workload, NODE_AFFINITY, affinity.clone());
     } else if selector.get(CONTROL_PLANE_LABEL).is_some_and(|value| value == "") {
         selector.remove(CONTROL_PLANE_LABEL);
-        selector.extend(labels(workload).unwrap_or_default());
     } else if let Some(Value::Object(affinity)) = workload.pointer_mut(AFFINITY) {
         // The affinity would take the agents off the other nodes that the user has selected.
         affinity.remove("nodeAffinity");
@@ -76,7 +75,7 @@ mod tests {
         };
         assert_eq!(
             upgraded(json!({CONTROL_PLANE_LABEL: "", "disk": "ssd"})),
-            (json!({"kubernetes.io/os": "linux", "disk": "ssd"}), true)
+            (json!({"disk": "ssd"}), true)
         );
         for own in [json!({"etcd": "yes"}), json!({})] {
             assert_eq!(upgraded(own.clone()), (own, false));

@@ -89,7 +89,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     expected["containers"][0]["image"] = IMAGE.into();
     // The release selected only the empty value of the label.
     let any = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
-    expected["nodeSelector"] = json!({"kubernetes.io/os": "linux"});
+    expected.as_object_mut().unwrap().remove("nodeSelector");
     expected["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"] =
         json!({"nodeSelectorTerms": [{"matchExpressions": [any]}]});
     assert_eq!(cluster.get(ns, AGENT)["spec"]["template"]["spec"], expected);
