@@ -1,12 +1,13 @@
 //! Stops kubeadm's etcd while the keeper waits for its data and the relay for its port. No step
 //! needs the API, which may be served by this very etcd.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
 use etcd_operator_api::member::KubeadmStatus;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::Takeover;
+use etcd_operator_node::contract::{Paths, Takeover};
 use etcd_operator_types::{KeeperReason, Timestamp};
 use rustix::process::Signal;
 
@@ -29,7 +30,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(16);
 /// etcd would keep its watches open for 7 s more.
 const KILL_DELAY: Duration = Duration::from_millis(400);
 /// After so many requests in a row have met an obstacle, it is not put down to a busy machine.
-const ATTEMPTS: u32 = 3;
+const ATTEMPTS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Why kubeadm's etcd was not stopped.
@@ -56,8 +57,9 @@ enum TakeoverError {
 /// The takeovers on this node. The controller repeats one that ends without a failure.
 #[derive(Default)]
 pub(super) struct Takeovers {
-    task: Task<()>,
-    obstacles: Obstacles,
+    task: Task<Attempt>,
+    /// The last requests in a row for which kubeadm's etcd could not be stopped.
+    obstacles: BTreeSet<String>,
 }
 
 impl Takeovers {
@@ -69,31 +71,38 @@ impl Takeovers {
         if is_keeper_waiting(context) {
             self.task.run(context, &request.id, stop_etcd(context.clone()));
         }
-        if let Some(outcome) = self.task.outcome(&request.id) {
-            self.obstacles.report(&request.id, outcome, status);
+        match self.task.outcome(&request.id) {
+            None | Some(Ok(Attempt::TooLate)) => {}
+            Some(Ok(Attempt::Stopped)) => self.obstacles.clear(),
+            // The keeper has given up, and this error is the better explanation.
+            Some(Err(error)) if !status.failure.is_empty() => {
+                status.failure = format!("kubeadm's etcd was not stopped: {error}");
+                self.obstacles.clear();
+            }
+            Some(Err(error)) => self.note_obstacle(&context.paths(), &request.id, &error),
+        }
+    }
+
+    fn note_obstacle(&mut self, paths: &Paths, request: &str, error: &str) {
+        if !self.obstacles.insert(request.to_owned()) {
+            return;
+        }
+        tracing::warn!(%error, "kubeadm's etcd was not stopped");
+        // With this file the keeper records a failure, which outlasts the agent and a reboot.
+        let takeover = Takeover { id: request.to_owned(), connections: 1 };
+        if self.obstacles.len() >= ATTEMPTS
+            && let Err(problem) = files::write_json(&paths.takeover(), &takeover, files::SECRET)
+        {
+            tracing::warn!(error = problem.message, "cannot record the failed takeover");
         }
     }
 }
 
-/// Counts the requests in a row for which kubeadm's etcd could not be stopped.
-#[derive(Default)]
-struct Obstacles {
-    last_request: String,
-    count: u32,
-}
-
-impl Obstacles {
-    fn report(&mut self, request: &str, outcome: Result<(), String>, status: &mut KubeadmStatus) {
-        let Err(error) = outcome else { return self.count = 0 };
-        if self.last_request != request {
-            tracing::warn!(%error, "kubeadm's etcd was not stopped");
-            *self = Self { last_request: request.into(), count: self.count % ATTEMPTS + 1 };
-        }
-        // If the keeper reports a failure too, this error is the better explanation.
-        if !status.failure.is_empty() || self.count == ATTEMPTS && !status.held {
-            status.failure = format!("kubeadm's etcd was not stopped: {error}");
-        }
-    }
+#[derive(Clone, Copy)]
+enum Attempt {
+    Stopped,
+    /// The keeper no longer waits long enough, so etcd was left alone.
+    TooLate,
 }
 
 fn is_keeper_waiting(context: &MemberContext) -> bool {
@@ -103,14 +112,14 @@ fn is_keeper_waiting(context: &MemberContext) -> bool {
         && clock::now().since(Timestamp::from_millis(since)) < SIGNAL_WINDOW
 }
 
-async fn stop_etcd(context: MemberContext) -> Result<(), TakeoverError> {
+async fn stop_etcd(context: MemberContext) -> Result<Attempt, TakeoverError> {
     let (args, host) = (context.args(), &context.agent.host);
     let etcd = inspect(args)?.member;
     let port = Relay::new(args, context.cluster()).config()?.map(|config| config.port);
     let relay = host.relay_status(port.ok_or(TakeoverError::RelayUnhealthy)?).await;
     relay.and_then(|status| status.home).ok_or(TakeoverError::RelayUnhealthy)?;
-    let Some(seat) = context.active_seat() else { return Ok(()) };
-    let Some(request) = &seat.order.adopt else { return Ok(()) };
+    let Some(seat) = context.active_seat() else { return Ok(Attempt::TooLate) };
+    let Some(request) = &seat.order.adopt else { return Ok(Attempt::TooLate) };
     if !request.overruled {
         seat::others_are_a_quorum(&context, seat).await?;
     }
@@ -130,7 +139,7 @@ async fn stop_etcd(context: MemberContext) -> Result<(), TakeoverError> {
         tracing::warn!("too late to stop kubeadm's etcd; waiting for another request");
         // Without this file, the keeper knows that nothing was stopped.
         files::remove(&context.paths().takeover())?;
-        return Ok(());
+        return Ok(Attempt::TooLate);
     }
     tracing::info!(pid, "stopping kubeadm's etcd");
     host.signal(&args.proc, pid, etcd.client, Signal::TERM)?;
@@ -144,7 +153,7 @@ async fn stop_etcd(context: MemberContext) -> Result<(), TakeoverError> {
     tracing::info!(after = ?signalled.elapsed(), "kubeadm's etcd has closed its client ports");
     clock::sleep(KILL_DELAY).await;
     host.signal(&args.proc, pid, etcd.client, Signal::KILL)?;
-    Ok(())
+    Ok(Attempt::Stopped)
 }
 
 /// The inodes of the sockets that listen at these addresses.
@@ -160,14 +169,14 @@ mod tests {
 
     #[test]
     fn only_an_obstacle_that_lasts_for_three_requests_is_a_failure() {
-        let mut obstacles = Obstacles::default();
-        let mut fails = |request| {
-            let mut status = KubeadmStatus::default();
-            obstacles.report(request, Err("no quorum".into()), &mut status);
-            status.failure.contains("no quorum")
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::of(dir.path().into(), dir.path().into());
+        std::fs::create_dir(dir.path().join("agent")).unwrap();
+        let mut takeovers = Takeovers::default();
+        let fails = |request| {
+            takeovers.note_obstacle(&paths, request, "no quorum");
+            paths.takeover().exists()
         };
-        assert_eq!(["1", "1", "1", "2"].map(&mut fails), [false; 4]);
-        assert_eq!(["3", "3"].map(&mut fails), [true; 2]);
-        assert!(!fails("after --retry"));
+        assert_eq!(["1", "1", "1", "2", "3"].map(fails), [false, false, false, false, true]);
     }
 }
