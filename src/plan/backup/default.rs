@@ -1,12 +1,12 @@
 //! When a datastore gets its default backup.
 //!
-//! The status records that the backup is due before the pivot or the adoption begins. A cluster
+//! The status records that the backup is due while the pivot or the adoption is under way. A cluster
 //! that an earlier release set up, or whose EtcdCluster was re-created, is never seen in that
 //! stage, so it gets none.
 
 use etcd_operator_types::{AdoptionPhase, DefaultBackupPhase, PivotPhase};
 
-use crate::{Decision, Observed, kubeadm};
+use crate::{Boot, Decision, Etcd, Observed, kubeadm};
 
 /// What the rule needs beside the cluster's observation.
 #[derive(Clone, Copy, Debug)]
@@ -37,9 +37,9 @@ pub enum Action {
 #[must_use]
 pub fn decide(facts: Facts, o: &Observed, decision: &Decision) -> Action {
     let (is_new, is_complete) = match kubeadm::phase(o, &decision.plan) {
-        Some(phase) => (kubeadm::is_untouched(o), phase == AdoptionPhase::Adopted),
+        Some(phase) => (kubeadm::is_under_way(o), phase == AdoptionPhase::Adopted),
         None => (
-            o.seats.is_empty() && decision.pivot_phase == Some(PivotPhase::Preparing),
+            is_pivoting(o),
             matches!(decision.pivot_phase, Some(PivotPhase::Complete | PivotPhase::BootKept)),
         ),
     };
@@ -50,4 +50,13 @@ pub fn decide(facts: Facts, o: &Observed, decision: &Decision) -> Action {
         _ if is_complete && !o.spec.paused => Action::Create,
         _ => Action::RecordPending,
     }
+}
+
+/// Whether etcd lists boot etcd, and not as a permanent member.
+fn is_pivoting(o: &Observed) -> bool {
+    let (Boot::Member { id, .. }, Etcd::Known { members, .. }) = (&o.boot, &o.etcd) else {
+        return false;
+    };
+    members.iter().any(|member| Some(member.id) == *id)
+        && (members.len() == 1 || !o.spec.skip_boot_removal)
 }

@@ -53,6 +53,13 @@ pub fn phase(o: &Observed, plan: &Plan) -> Option<AdoptionPhase> {
     })
 }
 
+/// Whether the first adoption is known to have a member left to take over.
+pub(crate) fn is_under_way(o: &Observed) -> bool {
+    o.kubeadm.as_ref().is_some_and(|kubeadm| {
+        !kubeadm.was_adopted && kubeadm.nodes.iter().any(|node| node.state.is_run_by_kubeadm())
+    })
+}
+
 /// Whether no takeover was requested, and kubeadm's pods are known to run all members.
 pub(crate) fn is_untouched(o: &Observed) -> bool {
     o.kubeadm.as_ref().is_some_and(|kubeadm| {

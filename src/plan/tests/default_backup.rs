@@ -17,6 +17,7 @@ pub(super) fn action(
 #[test]
 fn a_pivot_gets_it_at_its_end_and_only_once() {
     assert_eq!(action(&before_the_first_change(3, 3), None, None), Action::RecordPending);
+    assert_eq!(action(&ready(3), None, None), Action::RecordPending, "an earlier release began it");
     assert_eq!(action(&ready(3), None, Some(Pending)), Action::RecordPending);
     assert_eq!(action(&after_the_pivot(3), None, Some(Pending)), Action::Create);
     for wanted in [None, Some(true), Some(false)] {
@@ -37,6 +38,9 @@ fn an_existing_cluster_gets_it_only_on_request() {
     assert_eq!(action(&o, Some(true), None), Action::Create);
     o.spec.size = 5;
     assert_eq!(action(&o, None, None), Action::Keep, "scaling assigns seats too");
+    let mut o = ready(3);
+    o.spec.skip_boot_removal = true;
+    assert_eq!(action(&o, None, None), Action::Keep);
 
     let o = before_the_first_change(3, 3);
     let restored = Facts { wanted: None, recorded: None, is_restored: true };

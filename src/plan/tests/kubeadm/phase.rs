@@ -59,13 +59,17 @@ fn a_release_is_complete_once_no_node_can_have_anything_of_the_operator() {
 }
 
 #[test]
-fn only_an_adoption_that_was_seen_to_begin_gets_the_default_backup() {
+fn only_an_adoption_that_was_seen_under_way_gets_the_default_backup() {
     use etcd_operator_types::DefaultBackupPhase::Pending;
 
     use crate::backup::default::Action;
     use crate::tests::default_backup::action;
 
     assert_eq!(action(&untouched(3), None, None), Action::RecordPending);
+    assert_eq!(
+        action(&cluster(&[PREPARED, AdoptionState::Adopted]), None, None),
+        Action::RecordPending
+    );
     assert_eq!(action(&adopted(), None, Some(Pending)), Action::Create);
     assert_eq!(action(&adopted(), None, None), Action::Keep);
     // The EtcdCluster of an adopted cluster was re-created, and its agent has not reported yet.
