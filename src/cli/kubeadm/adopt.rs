@@ -283,9 +283,12 @@ impl AdoptArgs {
             api.get_opt(name).await.map_err(InstallError::api("cannot read the EtcdCluster"))?;
         let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
         let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
-        let phase = status.kubeadm.and_then(|it| it.phase());
+        let phase = status.kubeadm.as_ref().and_then(|it| it.phase());
+        // After a failed check, a release has only pods to remove.
+        let has_members = !status.kubeadm.as_ref().is_some_and(failed_check::kubeadm_runs_all);
         if self.check
             && earlier.is_some_and(|it| it.release)
+            && has_members
             && phase != Some(AdoptionPhase::Released)
         {
             return Err(KubeadmError::refused(

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_types::AdoptionPhase;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
@@ -57,10 +58,13 @@ fn is_only_checked(cluster: &EtcdCluster) -> bool {
     let adoption = cluster.status.as_ref().and_then(|status| status.kubeadm.as_ref());
     cluster.spec.kubeadm.as_ref().is_some_and(|spec| spec.check_only)
         && adoption.is_some_and(|adoption| {
-            adoption.phase() == Some(AdoptionPhase::Checking)
-                && !adoption.nodes.is_empty()
-                && adoption.nodes.iter().all(|node| NodeState::of(node) == NodeState::Kubeadm)
+            adoption.phase() == Some(AdoptionPhase::Checking) && kubeadm_runs_all(adoption)
         })
+}
+
+pub(super) fn kubeadm_runs_all(adoption: &AdoptionStatus) -> bool {
+    !adoption.nodes.is_empty()
+        && adoption.nodes.iter().all(|node| NodeState::of(node) == NodeState::Kubeadm)
 }
 
 #[cfg(test)]

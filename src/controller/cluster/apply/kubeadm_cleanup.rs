@@ -27,7 +27,7 @@ pub(crate) async fn sweep(context: &Context, clusters: Store<Outline>) {
         let current = Some((context.lease.term(), uids));
         if context.lease.is_held() && swept != current {
             match withdraw(context).await {
-                Ok(()) => swept = current,
+                Ok(is_done) => swept = current.filter(|_| is_done),
                 Err(error) => tracing::debug!(%error, "failed to clean up after a check; retrying"),
             }
         }
@@ -35,14 +35,19 @@ pub(crate) async fn sweep(context: &Context, clusters: Store<Outline>) {
 }
 
 /// Each agent checks again that kubeadm's pod runs its member, before it removes anything.
-async fn withdraw(context: &Context) -> Result<()> {
+/// Returns false if members without an EtcdCluster are left, whose agents may yet report.
+async fn withdraw(context: &Context) -> Result<bool> {
+    let mut is_done = true;
     let all = list_readable(&context.members(), "listing EtcdMembers").await?;
     let installed =
         all.iter().filter(|it| it.spec.kubeadm.as_ref().is_some_and(|it| !it.uninstall));
     for cluster in BTreeSet::from_iter(installed.map(|member| &member.spec.cluster_name)) {
         let members = members::list(context, cluster).await?;
-        if !kubeadm::are_only_checked(&members) || clusters::find(context, cluster).await?.is_some()
-        {
+        if clusters::find(context, cluster).await?.is_some() {
+            continue;
+        }
+        if !kubeadm::are_only_checked(&members) {
+            is_done = false;
             continue;
         }
         let edit = |spec: &mut EtcdMemberSpec| {
@@ -56,5 +61,5 @@ async fn withdraw(context: &Context) -> Result<()> {
             members::change(context, &members::reload(context, member).await?, edit).await?;
         }
     }
-    Ok(())
+    Ok(is_done)
 }
