@@ -8,6 +8,8 @@ use serde_json::Value;
 
 const SHORTEST_PAUSE: Duration = Duration::from_millis(200);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
+/// A wait that took longer is printed, to show where a scenario spends its time.
+const LONG_WAIT: Duration = Duration::from_secs(10);
 
 /// A test bed with the operator on it; `start.rs` has the states that a scenario can start from.
 pub struct Fixture {
@@ -29,6 +31,9 @@ impl Fixture {
         loop {
             let checked = std::time::Instant::now();
             if check() {
+                if started.elapsed() > LONG_WAIT {
+                    println!("== {what} after {} s", started.elapsed().as_secs());
+                }
                 return;
             }
             assert!(
