@@ -43,7 +43,7 @@ pub(crate) fn direct(o: &Observed) -> impl Iterator<Item = &ApiServer> {
 
 /// Whether a relay on a node that is up reaches none of these members. A relay reconnects without a
 /// backoff, so no further wait is needed.
-pub(crate) fn a_relay_reaches_none(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool) -> bool {
+fn a_relay_reaches_none(o: &Observed, is_wanted: impl Fn(&MemberId) -> bool) -> bool {
     o.api_servers
         .iter()
         .any(|a| a.is_relayed && !a.lists.is_empty() && !a.lists.iter().any(&is_wanted))

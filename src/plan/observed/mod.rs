@@ -109,7 +109,8 @@ pub struct ApiServer {
     pub node: NodeName,
     /// The members that it lists in `--etcd-servers`, or that its relay reaches.
     pub lists: Vec<MemberId>,
-    /// Whether it lists only the relay on its node, and that is healthy.
+    /// Whether it lists only the relay on its node. A relay that is unhealthy, or whose node is
+    /// down, reaches no member.
     pub is_relayed: bool,
 }
 

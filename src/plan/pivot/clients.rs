@@ -5,8 +5,8 @@ use super::voters::has_two_voters;
 use crate::base::reachability::CLIENTS_LONGEST_BACKOFF;
 use crate::base::{reachability, seated};
 use crate::{
-    ApiServer, Boot, BootHost, ClientCounts, HoldReason, ListedMember, MemberId, Observed, Plan,
-    RemoteClient, Snapshot, Step, WaitFor,
+    ApiServer, Boot, BootHost, ClientCounts, HoldReason, ListedMember, MemberId, NodeName,
+    Observed, Plan, Readiness, RemoteClient, Snapshot, Step, WaitFor,
 };
 
 /// This many connections from one address may be a keeper's, which reads the member list now and
@@ -22,8 +22,7 @@ pub(super) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if has_two_voters(o, members) && gate::was_passed(o) {
         return None;
     }
-    let is_ours = |id: &MemberId| seated(o, members).any(|(_, member)| member.id == *id);
-    if reachability::a_relay_reaches_none(o, is_ours) {
+    if !awaited_relays(o, members).is_empty() {
         return Some(Plan::wait(WaitFor::ApiServersConnect));
     }
     match check_counts(o, members)? {
@@ -34,6 +33,22 @@ pub(super) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
         }
         plan => Some(plan),
     }
+}
+
+/// The nodes that are up, and whose API server's relay reports no new member.
+///
+/// That includes a relay that reports nothing, because it is restarting or boot etcd is. It may
+/// know only boot etcd, and could not learn of the members once that is gone.
+#[must_use]
+pub fn awaited_relays<'a>(o: &'a Observed, members: &[ListedMember]) -> Vec<&'a NodeName> {
+    let is_ours = |id: &MemberId| seated(o, members).any(|(_, member)| member.id == *id);
+    let is_up = |a: &&ApiServer| {
+        // The list is empty for a node that is down, and a node need not be eligible to have one.
+        !a.lists.is_empty()
+            || o.nodes.iter().any(|n| n.name == a.node && n.readiness != Readiness::NotReady)
+    };
+    let behind = o.api_servers.iter().filter(|a| a.is_relayed && !a.lists.iter().any(is_ours));
+    behind.filter(is_up).map(|a| &a.node).collect()
 }
 
 /// Returns `None` if the API servers would keep working without boot etcd.

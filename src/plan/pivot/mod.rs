@@ -13,6 +13,7 @@ pub mod gate;
 pub(crate) mod removal;
 mod voters;
 
+pub use clients::awaited_relays;
 use removal::{after_failed_drains, remove_boot};
 use voters::{has_two_voters, one_for_one};
 

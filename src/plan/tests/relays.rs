@@ -25,6 +25,18 @@ fn boot_etcd_is_removed_without_the_backoff_once_every_relay_reaches_a_new_membe
 }
 
 #[test]
+fn a_relay_that_reports_no_member_keeps_boot_etcd_unless_its_node_is_down() {
+    let mut o = joined(3, 3);
+    counted(&mut o, 145_000, Vec::new());
+    relayed(&mut o, &[BOOT, id(1)]);
+    o.nodes.push(Node { name: name(9), ..o.nodes[0].clone() });
+    o.api_servers.push(ApiServer { node: name(9), lists: Vec::new(), is_relayed: true });
+    waits(&o, WaitFor::ApiServersConnect);
+    o.nodes.last_mut().unwrap().readiness = Readiness::NotReady;
+    does(&o, Step::CheckGate);
+}
+
+#[test]
 fn a_relay_counts_as_a_client_where_boots_connections_cannot_be_seen() {
     let mut o = joined(3, 3);
     host(&mut o, BootHost::Elsewhere);

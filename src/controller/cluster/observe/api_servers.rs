@@ -34,9 +34,8 @@ pub(super) fn all(view: &View) -> Vec<ApiServer> {
 
 fn api_server(view: &View, member: &EtcdMember, etcd_servers: &[String]) -> ApiServer {
     let node = member.node();
-    if let Some(relay) =
-        relays::installed(member).filter(|relay| relay.healthy && relay.is_used_by(etcd_servers))
-    {
+    let relay = relays::installed(member).filter(|relay| relay.is_used_by(etcd_servers));
+    if let Some(relay) = relay.filter(|relay| relay.healthy) {
         // What a node reported before it went down must block nothing.
         let reached = relay.members.iter().filter(|_| !view.is_away(node.as_str()));
         return ApiServer {
@@ -52,7 +51,9 @@ fn api_server(view: &View, member: &EtcdMember, etcd_servers: &[String]) -> ApiS
             || local_boot == Some(url) && lists_url(etcd_servers, url)
     };
     let lists = view.listed().iter().filter(|listed| listed.client_urls.iter().any(is_listed));
-    ApiServer { lists: lists.map(|listed| listed.id).collect(), node, is_relayed: false }
+    let lists: Vec<_> = lists.map(|listed| listed.id).collect();
+    // An unhealthy relay reaches no member, but on etcd's own port its URL counts as the node's.
+    ApiServer { is_relayed: relay.is_some() && lists.is_empty(), lists, node }
 }
 
 /// The etcd client of the API server that the controller uses, or `None` if that reports no
@@ -109,6 +110,19 @@ mod tests {
     use super::*;
     use crate::cluster::testing::{listed, member, node, reading, view};
     use crate::state::Listed;
+
+    #[test]
+    fn an_api_server_whose_relay_is_unhealthy_is_relayed_to_no_member() {
+        let mut view = view(vec![node("cp1", &["10.0.0.9"])]);
+        let url = "https://127.0.0.1:2384";
+        let relay =
+            json!({"endpoint": url, "healthy": false, "members": [MemberId(7).to_string()]});
+        let status = json!({"apiServers": [{"etcdServers": [url]}], "relay": relay});
+        view.members.push(member(Role::Candidate, status));
+        view.etcd = reading(vec![listed(7, None)]);
+        let server = &all(&view)[0];
+        assert!(server.is_relayed && server.lists.is_empty(), "{server:?}");
+    }
 
     #[test]
     fn boot_etcd_may_be_listed_by_loopback_on_its_own_node() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_plan::{
     AgentView, ClientCounts, Etcd, EtcdHealth, Gate, KeeperView, ListedMember, Node, Observed,
-    Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor,
+    Preflight, Preparation, Readiness, RunsWith, Seat, WaitFor, pivot,
 };
 
 use super::kubeadm;
@@ -180,6 +180,11 @@ fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember)
 
 /// Names the clients with fewer connections to a new member than to boot etcd, without the counts.
 fn clients(observed: &Observed) -> String {
+    if let Etcd::Known { members, .. } = &observed.etcd
+        && let Some(node) = pivot::awaited_relays(observed, members).first()
+    {
+        return format!("the relay on {node} to reach a new member");
+    }
     let remotes = match &observed.clients {
         ClientCounts::Known { remotes, .. } => remotes.as_slice(),
         ClientCounts::Unknown { .. } => &[],
