@@ -1,6 +1,8 @@
 //! The API objects, as far as the planner needs them. The controller writes the specs and the
 //! agents the statuses. `changed_at` delays an order until the agent's watch has delivered it.
 
+use std::collections::BTreeMap;
+
 use etcd_operator_plan::rollout::preparation::Requests;
 use etcd_operator_plan::rollout::settings::{MemberSettings, RestartRequest};
 use etcd_operator_plan::{BootDrain, KeeperView, MemberId, Snapshot, Spec, Tombstone};
@@ -8,6 +10,7 @@ use etcd_operator_plan::{BootDrain, KeeperView, MemberId, Snapshot, Spec, Tombst
 use crate::Ms;
 use crate::bootstrap::BootstrapState;
 use crate::pods::{Pod, PodOrder, PodStatus};
+use crate::relays::reports::RelayObject;
 
 /// The API's content.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,6 +33,8 @@ pub struct Api {
     pub preflight_at: Option<Ms>,
     /// Nodes (by index) that answered preflight.
     pub preflight_answers: Vec<usize>,
+    /// The relays that agents have reported, by node.
+    pub(crate) relays: BTreeMap<usize, RelayObject>,
     /// Since when clients are to be counted.
     pub count_at: Option<Ms>,
     /// Per node (by index): the counts that its agent reported last.

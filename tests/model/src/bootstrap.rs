@@ -30,6 +30,8 @@ impl World {
         world.trace = Trace::default();
         // The API servers are not clients of this cluster.
         world.servers.clear();
+        world.relays.clear();
+        world.api.relays.clear();
         world.api.bootstrap = Some(BootstrapState::default());
         world
     }

@@ -36,6 +36,16 @@ pub enum Violation {
         /// What was missing.
         why: String,
     },
+    /// A step stopped or removed the last voter that an API server could reach.
+    ApiServerStranded {
+        /// The API server's node.
+        node: usize,
+    },
+    /// A step removed the last voter that a relay would find after a restart.
+    ApiServerStrandedAtColdStart {
+        /// The relay's node.
+        node: usize,
+    },
     /// The leader was removed, which costs an election.
     LeaderRemoved {
         /// Which one.
@@ -182,6 +192,8 @@ pub(crate) fn each_tick(world: &mut World, _tick: Ms) {
 pub struct Before {
     spare: i64,
     leader: Option<MemberId>,
+    /// The voters that a client may depend on. Boot etcd is restarted whenever it is down.
+    needed: Vec<MemberId>,
     fair: bool,
 }
 
@@ -190,6 +202,7 @@ pub fn before(world: &World, faults_seen: u64) -> Before {
     Before {
         spare: world.raft.spare_voters(),
         leader: world.raft.leader,
+        needed: world.raft.voters().filter(|id| *id == BOOT || world.raft.runs(*id)).collect(),
         fair: faults_seen == world.trace.faults,
     }
 }
@@ -284,12 +297,23 @@ pub(crate) fn restarts(world: &mut World, member: MemberId, faults_seen: u64) {
     }
     world.raft.stop(member);
     after(world, &before, "RollOut", None);
+    api_servers_keep_a_voter(world, &before, member);
+}
+
+fn api_servers_keep_a_voter(world: &mut World, before: &Before, gone: MemberId) {
+    if before.fair && before.needed.contains(&gone) {
+        let found = crate::relays::check::judge(world, gone);
+        world.trace.violations.extend(found);
+    }
 }
 
 /// I5 after a step that changed the membership.
 pub fn after(world: &mut World, before: &Before, step: &str, removed: Option<MemberId>) {
     if before.fair && before.spare >= 0 && world.raft.spare_voters() < 0 {
         world.trace.violations.push(Violation::QuorumLostByUs { step: step.to_owned() });
+    }
+    if let Some(member) = removed {
+        api_servers_keep_a_voter(world, before, member);
     }
     if let Some(member) = removed
         && before.fair

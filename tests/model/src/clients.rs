@@ -1,4 +1,4 @@
-//! API servers as etcd clients. Each has one channel per resource type, with its own connections
+//! API servers without a relay. Each has one channel per resource type, with its own connections
 //! and reconnect backoff (1.6ⁿ s up to 120 s ± 20 %), so one channel at a new member proves nothing
 //! about the others. Each channel writes, and no acknowledged write may be lost.
 
@@ -105,7 +105,9 @@ impl ApiServer {
         }
     }
 
-    pub(crate) fn lists_only_boot(&self) -> bool {
+    /// Whether `--etcd-servers` has none of the seats.
+    #[must_use]
+    pub fn lists_only_boot(&self) -> bool {
         self.channels.iter().all(|c| c.connections.len() == 1)
     }
 

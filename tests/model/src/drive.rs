@@ -6,6 +6,7 @@ use crate::execute::{Failure, Interrupt, execute, resume};
 use crate::nodes::{power_cut, power_on};
 use crate::observe::{Controller, Observation, Visibility, observe};
 use crate::pods::Pod;
+use crate::relays::RelayFault;
 use crate::world::{Setup, TICK_MS, World};
 use crate::{Ms, boot};
 
@@ -106,6 +107,10 @@ pub enum Fault {
     FlipBits(usize),
     /// A node gets another address, or the one before, unless its member is needed.
     Moves(usize),
+    /// Something goes wrong with a node's relay.
+    Relay(usize, RelayFault),
+    /// That is repaired.
+    RelayRepaired(usize, RelayFault),
 }
 
 /// An edit of the spec.
@@ -322,6 +327,8 @@ impl Run {
                 world.raft.slow.remove(&world.peer_url(node.min(last)));
             }
             Fault::Moves(node) => crate::addresses::change_address(world, node.min(last)),
+            Fault::Relay(node, fault) => fault.inject(world, node.min(last)),
+            Fault::RelayRepaired(node, fault) => fault.repair(world, node.min(last)),
             Fault::FlipBits(node) => {
                 if let Some(id) = world.member_on(node.min(last)) {
                     world.raft.flip_bits_unseen(now, id);
@@ -361,6 +368,9 @@ impl Run {
     pub(crate) fn stop_faults(&mut self) {
         for index in 0..self.world.nodes.len() {
             power_on(&mut self.world, index);
+            for fault in RelayFault::ALL {
+                fault.repair(&mut self.world, index);
+            }
             let node = &mut self.world.nodes[index];
             node.agent_alive = true;
             node.cordoned = false;

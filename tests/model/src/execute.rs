@@ -197,7 +197,7 @@ fn apply(
     Ok(())
 }
 
-/// Resets unwanted settings and pods, as the controller does before it plans.
+/// Resets unwanted settings and pods and configures the relays, as the controller does first.
 pub(crate) fn sync(world: &mut World) {
     let (wanted, now) = (world.api.settings, world.now);
     let is_wrong = |seat: &&mut SeatObject| seat.member_settings().needs_reset(&wanted);
@@ -205,6 +205,7 @@ pub(crate) fn sync(world: &mut World) {
         (seat.settings, seat.changed_at) = (wanted, now);
     }
     crate::pods::sync(world);
+    crate::relays::reports::configure(world);
 }
 
 fn seat_on<'a>(world: &'a mut World, name: &NodeName) -> Result<&'a mut SeatObject, Failure> {

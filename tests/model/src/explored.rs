@@ -2,6 +2,7 @@
 
 use crate::model::Action;
 use crate::pods::{BAD, Pod};
+use crate::relays::{Endpoints, RelayFault};
 use crate::{Edit, Event, Fault, Interrupt, Run, Visibility, World};
 
 /// What is explored.
@@ -35,6 +36,7 @@ impl Explored {
                     .map(Action::Fault),
             );
         }
+        actions.extend(relay_faults(world));
         // A dead link affects only a learner.
         let raft = &world.raft;
         let learns = |url: &str| raft.config.iter().any(|m| m.learner && m.peer_url == url);
@@ -75,6 +77,19 @@ impl Explored {
         );
         actions
     }
+}
+
+/// The faults of the last relay, whose node is the first to go without a member. Those that could
+/// have no effect are left out.
+fn relay_faults(world: &World) -> Vec<Action> {
+    let Some(relay) = world.relays.last() else { return Vec::new() };
+    let has_effect = |fault: &RelayFault| match fault {
+        RelayFault::Dies => true,
+        RelayFault::DiskFull => !relay.configured.contains(Endpoints::of_all_nodes(world)),
+        RelayFault::Firewall => (0..relay.node).any(|node| world.member_on(node).is_none()),
+    };
+    let faults = RelayFault::ALL.into_iter().filter(has_effect);
+    faults.map(|fault| Action::Fault(Fault::Relay(relay.node, fault))).collect()
 }
 
 /// What changes after the pivot.

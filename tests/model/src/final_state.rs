@@ -16,6 +16,11 @@ pub fn check_final_state(world: &World, rest: &FinalState) -> Result<(), String>
     let spec = &world.api.spec;
     let ours = world.our_voters().len();
     let learners = world.raft.config.iter().filter(|m| m.learner).count();
+    let mut running = world.relays.iter().filter(|relay| relay.runs(world));
+    let lost = running.find(|relay| relay.home(world).is_none() || relay.members().is_empty());
+    if let Some(relay) = lost.filter(|_| *rest == FinalState::Done) {
+        return Err(format!("Done, but a relay has no member: {relay:?}"));
+    }
     match rest {
         FinalState::Never(last) => Err(format!("never settles: {}", last.join("\n"))),
         FinalState::Done if spec.abort && world.boot_listed() => {

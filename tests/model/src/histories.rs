@@ -3,7 +3,11 @@
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-use crate::{AtSignal, BootHost, Edit, Event, Fault, Interrupt, Setup, Visibility};
+use crate::relays::RelayFault;
+use crate::{AtSignal, BootHost, Clients, Edit, Event, Fault, Interrupt, Setup, Visibility};
+
+/// The seed without `WORLD_SEED`, so that each run of a commit has the same cases.
+const DEFAULT_SEED: u64 = 1;
 
 /// The faults that a history may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,8 +19,7 @@ pub enum FaultSet {
     NoCrashes,
 }
 
-/// The runner of a property: `WORLD_CASES` histories (default `cases`), from `WORLD_SEED` (default:
-/// the time, printed).
+/// The runner of a property: `WORLD_CASES` histories (default `cases`), from [`seed`].
 #[must_use]
 pub fn runner(name: &str, cases: u32) -> TestRunner {
     let number = |key: &str| std::env::var(key).ok().and_then(|v| v.parse::<u64>().ok());
@@ -32,31 +35,34 @@ pub fn runner(name: &str, cases: u32) -> TestRunner {
     TestRunner::new_with_rng(config, TestRng::from_seed(RngAlgorithm::ChaCha, &bytes))
 }
 
-/// The seed of a sample: `WORLD_SEED`, else a fresh one; printed.
+/// The seed of a sample: `WORLD_SEED`, else a fixed one; printed.
 #[must_use]
 pub fn seed(name: &str) -> u64 {
     let seed =
-        std::env::var("WORLD_SEED").ok().and_then(|v| v.parse().ok()).unwrap_or_else(fresh_seed);
+        std::env::var("WORLD_SEED").ok().and_then(|v| v.parse().ok()).unwrap_or(DEFAULT_SEED);
     println!("{name}: WORLD_SEED={seed}");
     seed
 }
 
-fn fresh_seed() -> u64 {
-    use std::hash::{BuildHasher, Hasher};
-    std::collections::hash_map::RandomState::new().build_hasher().finish() >> 16
-}
-
-/// Setups of 1 to 5 nodes, any size that fits, boot on any node or on none.
+/// Setups of 1 to 5 nodes, any size that fits, boot on any node or on none, mostly with relays.
 pub fn setups() -> impl Strategy<Value = Setup> {
     (1_usize..=5).prop_flat_map(|nodes| {
         let top = u32::try_from(nodes).unwrap_or(5);
         let boot =
             prop_oneof![5 => (0..nodes).prop_map(BootHost::Node), 1 => Just(BootHost::Elsewhere)];
-        (1..=top, boot, 0_u32..10).prop_map(move |(size, boot, refused_before)| Setup {
-            boot,
-            refused_before,
-            ..Setup::of(nodes, size)
-        })
+        let clients = prop_oneof![
+            3 => Just(Clients::Relayed),
+            1 => Just(Clients::Direct),
+            1 => Just(Clients::Mixed),
+        ];
+        (1..=top, boot, clients, 0_u32..10).prop_map(
+            move |(size, boot, clients, refused_before)| Setup {
+                clients,
+                boot,
+                refused_before,
+                ..Setup::of(nodes, size)
+            },
+        )
     })
 }
 
@@ -129,6 +135,7 @@ fn at_signal() -> impl Strategy<Value = AtSignal> {
 }
 
 fn faults() -> impl Strategy<Value = Fault> {
+    let of_relay = || (0_usize..5, prop::sample::select(&RelayFault::ALL[..]));
     prop_oneof![
         2 => (0_usize..5).prop_map(Fault::PowerCut),
         4 => (0_usize..5).prop_map(Fault::PowerOn),
@@ -142,6 +149,8 @@ fn faults() -> impl Strategy<Value = Fault> {
         2 => (0_usize..5).prop_map(Fault::Wipe),
         3 => (0_usize..5).prop_map(Fault::Starve),
         1 => (0_usize..5).prop_map(Fault::Feed),
+        4 => of_relay().prop_map(|(node, fault)| Fault::Relay(node, fault)),
+        2 => of_relay().prop_map(|(node, fault)| Fault::RelayRepaired(node, fault)),
     ]
 }
 

@@ -1,7 +1,7 @@
 //! A simulated cluster for the planner.
 //!
 //! It has etcd's membership and quorum, boot etcd under its kubelet, agents, keepers, API servers
-//! that reconnect with a backoff, and controllers that crash, lose responses and read stale data.
+//! with or without a relay, and controllers that crash, lose responses and read stale data.
 //! There is no IO, no thread and no randomness, so a history always leads to the same [`World`].
 //!
 //! [`World::advance`] lets time pass, [`observe`](observe()) and [`execute`](execute()) stand for
@@ -30,8 +30,8 @@ pub mod nodes;
 pub mod observe;
 pub mod pods;
 pub mod raft;
+pub mod relays;
 pub mod shape;
-
 pub mod stores;
 pub mod world;
 
@@ -44,7 +44,7 @@ pub use checks::{Trace, Violation};
 pub use drive::{AtSignal, Edit, Event, Fault, FinalState, Planner, Run};
 pub use execute::{Failure, Interrupt, execute};
 pub use observe::{Controller, Observation, Visibility, observe};
-pub use world::{BOOT, Setup, World};
+pub use world::{BOOT, Clients, Setup, World};
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -18,18 +18,21 @@ pub use crate::explored::{Alarm, Change, Target};
 use crate::explored::{Explored, apply_change};
 use crate::final_state::check_final_state;
 use crate::raft::ProcessState;
+use crate::relays::RelayFault;
 use crate::shape::shape;
 use crate::world::{LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS};
 use crate::{
     Edit, Event, Fault, FinalState, Interrupt, Ms, Planner, Run, Setup, Visibility, World,
 };
 
-/// How long a node is without power, or an agent is down.
+/// How long a node is without power, or an agent or a relay is down.
 const AWAY_MS: Ms = 4_000;
 /// How long a lost node stays away, which is long enough for it to be replaced.
 const GONE_MS: Ms = REPLACE_AFTER_MS + 12_000;
 /// How long a learner's link is dead, which is long enough for it to be evicted.
 const STARVES_MS: Ms = LEARNER_TIMEOUT_MS + 3_000;
+/// How long a relay's disk is full or its firewall closed, which is longer than a pivot takes.
+const IMPAIRED_MS: Ms = 20_000;
 /// How long a plan must stay the same for the world to count as settled.
 const SETTLE_MS: Ms = 12_000;
 /// How many equal plans count as settled.
@@ -380,6 +383,10 @@ fn step(state: &State, action: &Action) -> State {
                 Fault::PowerCut(node) => Some((now + AWAY_MS, Fault::PowerOn(*node))),
                 Fault::AgentDies(node) => Some((now + AWAY_MS, Fault::AgentBack(*node))),
                 Fault::Starve(node) => Some((now + STARVES_MS, Fault::Feed(*node))),
+                Fault::Relay(node, fault) => {
+                    let lasts = if *fault == RelayFault::Dies { AWAY_MS } else { IMPAIRED_MS };
+                    Some((now + lasts, Fault::RelayRepaired(*node, *fault)))
+                }
                 _ => None,
             };
             next.heals.extend(back);

@@ -8,6 +8,7 @@ use crate::api::{Counted, Restart};
 use crate::explored::Alarm;
 use crate::pods::{BAD, Pod, PodStatus};
 use crate::raft::{ProcessState, QUOTA_MIB, Raft};
+use crate::relays::reports;
 use crate::world::World;
 use crate::{Ms, boot::BootHost};
 
@@ -250,6 +251,7 @@ pub fn is_lost(world: &World, index: usize) -> bool {
 
 /// The agent carries out what its watch has brought.
 fn obey(world: &mut World, index: usize) {
+    reports::obey(world, index);
     let seen = world.now.saturating_sub(AGENT_DELAY_MS);
     let address = world.address(index);
     match world.api.seats.iter().find(|s| s.node == index).filter(|s| s.changed_at <= seen) {
@@ -288,6 +290,7 @@ fn obey(world: &mut World, index: usize) {
 
 /// The agent writes its status.
 fn report(world: &mut World, index: usize) {
+    reports::report(world, index);
     let view = view(world, index);
     let seen = world.now.saturating_sub(AGENT_DELAY_MS);
     let running = world.nodes[index]
@@ -325,7 +328,7 @@ fn report(world: &mut World, index: usize) {
 
 /// Sockets on this node, per API server.
 fn count(world: &World, index: usize) -> Counted {
-    let here = |id: MemberId| world.servers.iter().map(|s| s.sockets_to(id)).collect::<Vec<u32>>();
+    let here = |id: MemberId| world.sockets_to(id).collect::<Vec<u32>>();
     let to_boot = if world.boot.host == BootHost::Node(index) {
         here(crate::world::BOOT)
     } else {
@@ -356,6 +359,9 @@ pub fn power_cut(world: &mut World, index: usize) {
         crate::clients::lost_power(world, data);
     }
     crate::boot::power_cut(world, index);
+    if let Some(relay) = world.relay_mut(index) {
+        relay.stop();
+    }
     for server in world.servers.iter_mut().filter(|s| s.node == index) {
         server.power_cut();
     }

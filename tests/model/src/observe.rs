@@ -16,6 +16,7 @@ use crate::boot::BootHost;
 use crate::execute::BootRemoval;
 use crate::pods::{self, Pod};
 use crate::raft::{Listed, ProcessState};
+use crate::relays::reports;
 use crate::stores::{self, Compared};
 use crate::world::{BOOT, LEARNER_TIMEOUT, REPLACE_AFTER_MS, World};
 use crate::{addresses, time};
@@ -136,9 +137,8 @@ pub fn observe(
         rolled_back: pods::rolled_back(&api),
         roll_out: pods::preparation(world, &api),
         downgrade: etcd_operator_plan::Downgrade::None,
-        // They list either all seats or only boot etcd (`clients.rs`).
-        api_servers: Vec::new(),
-        all_relayed: false,
+        api_servers: reports::api_servers(world, &api),
+        all_relayed: reports::serve_all(world, &api),
         learners_at_once: world.raft.max_learners,
         alarmed: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
@@ -297,7 +297,7 @@ fn note_down(world: &World, controller: &mut Controller, etcd: &Etcd) {
 }
 
 /// The node's Lease expires without power.
-fn is_away(world: &World, node: usize) -> bool {
+pub(crate) fn is_away(world: &World, node: usize) -> bool {
     let node = &world.nodes[node];
     node.on_since.is_none() || node.readiness == Readiness::NotReady
 }
@@ -368,6 +368,6 @@ fn clients(world: &World, api: &Api, seats: &[&SeatObject]) -> ClientCounts {
         to_boot: to_boot.get(server).copied().unwrap_or(0),
         to_members: to_members.iter().map(|m| m.get(server).copied().unwrap_or(0)).collect(),
     };
-    let remotes = (0..world.servers.len()).map(remote).collect();
+    let remotes = (0..world.servers.len() + world.relays.len()).map(remote).collect();
     ClientCounts::Known { listening_since: time(listening_since), remotes }
 }

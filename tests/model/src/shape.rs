@@ -10,6 +10,7 @@ use etcd_operator_plan::{Gate, MemberId};
 use crate::api::{Api, Restart, SeatObject};
 use crate::clients::ApiServer;
 use crate::raft::{LEASE_MS, ProcessState, Raft};
+use crate::relays::{Relay, WRITE_TIMEOUT_MS};
 use crate::stores::is_explained;
 use crate::world::{LEARNER_TIMEOUT_MS, REPLACE_AFTER_MS, World};
 use crate::{Controller, Ms, Run};
@@ -103,6 +104,10 @@ impl<H: Hasher> Shape<'_, H> {
         for server in &world.servers {
             self.server(server, world);
         }
+        for relay in &world.relays {
+            self.put(&Relay { holds_since: None, ..relay.clone() });
+            self.maybe(relay.holds_since, WRITE_TIMEOUT_MS);
+        }
         let trace = &world.trace;
         self.put(&(trace.violations.len(), trace.boot_removals, trace.signals.min(3)));
         for (id, (_, at)) in &trace.grown {
@@ -170,7 +175,7 @@ impl<H: Hasher> Shape<'_, H> {
             .iter()
             .map(|n| n.keeper.as_ref().and_then(|k| k.restart).map(|r| r.id))
             .collect();
-        self.put(&(&api.spec, api.settings, api.pod, api.bootstrap));
+        self.put(&(&api.spec, api.settings, api.pod, api.bootstrap, &api.relays));
         for evicted in &api.evicted {
             self.maybe(*evicted, 64 * LEARNER_TIMEOUT_MS);
         }

@@ -1,6 +1,7 @@
 //! The simulated cluster and its clock. It has no randomness, so the same history always leads to
 //! the same world, which can be cloned, compared and explored.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::checks::Trace;
 use crate::clients::ApiServer;
 use crate::nodes::Node;
 use crate::raft::Raft;
+use crate::relays::Relay;
 use crate::{Ms, boot};
 
 /// One step of the clock, which is the interval at which drains are watched.
@@ -30,6 +32,22 @@ pub const ELSEWHERE: usize = 98;
 /// The initial length of boot etcd's log.
 const SEED_ENTRIES: u64 = 20_000;
 
+/// How the API servers reach etcd.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Clients {
+    /// The first and the last node have one, each with a relay.
+    Relayed,
+    /// The first node has one, which lists boot etcd and all nodes.
+    Direct,
+    /// The first node's lists them, and the last node's has a relay.
+    Mixed,
+}
+
+impl Clients {
+    /// All of them.
+    pub const ALL: [Self; 3] = [Self::Relayed, Self::Direct, Self::Mixed];
+}
+
 /// What to build.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Setup {
@@ -39,17 +57,32 @@ pub struct Setup {
     pub size: u32,
     /// Where boot etcd runs.
     pub boot: BootHost,
-    /// API servers that list only boot in `--etcd-servers`.
+    /// How the API servers reach etcd.
+    pub clients: Clients,
+    /// Further API servers, which list only boot in `--etcd-servers`.
     pub boot_only_servers: usize,
     /// How often each of the API servers' channels has already failed to connect to the seats.
     pub refused_before: u32,
 }
 
 impl Setup {
-    /// This many nodes, with boot etcd as a static pod on the first.
+    /// This many nodes, with relays, and with boot etcd as a static pod on the first.
     #[must_use]
     pub fn of(nodes: usize, size: u32) -> Self {
-        Self { nodes, size, boot: BootHost::Node(0), boot_only_servers: 0, refused_before: 3 }
+        Self {
+            nodes,
+            size,
+            boot: BootHost::Node(0),
+            clients: Clients::Relayed,
+            boot_only_servers: 0,
+            refused_before: 3,
+        }
+    }
+
+    /// The same, with an API server that lists the members itself.
+    #[must_use]
+    pub fn direct(nodes: usize, size: u32) -> Self {
+        Self { clients: Clients::Direct, ..Self::of(nodes, size) }
     }
 }
 
@@ -66,8 +99,10 @@ pub struct World {
     pub boot: BootMachine,
     /// The API objects.
     pub api: Api,
-    /// API servers as clients of etcd.
+    /// The API servers that list the members themselves.
     pub servers: Vec<ApiServer>,
+    /// The relays, with their API servers.
+    pub relays: Vec<Relay>,
     /// Whether keepers check the quorum themselves before a restart. The planner must be safe
     /// without that.
     pub keepers_check_quorum: bool,
@@ -97,6 +132,11 @@ impl World {
     pub fn new(setup: &Setup) -> Self {
         let api = initial_api(setup);
         let raft = Raft::of_boot(BOOT, &boot_peer_url(setup.boot), SEED_ENTRIES);
+        let relayed = match setup.clients {
+            Clients::Relayed => BTreeSet::from([0, setup.nodes - 1]),
+            Clients::Direct => BTreeSet::new(),
+            Clients::Mixed => BTreeSet::from([setup.nodes - 1]),
+        };
         let mut world = Self {
             now: 0,
             raft,
@@ -104,13 +144,16 @@ impl World {
             boot: BootMachine::new(setup.boot),
             api,
             servers: Vec::new(),
+            relays: relayed.into_iter().map(Relay::before_the_pivot).collect(),
             keepers_check_quorum: true,
             cluster_id: 7,
             api_elsewhere: false,
             has_real_agents: false,
             trace: Trace::default(),
         };
-        world.servers.push(ApiServer::new(0, setup.nodes, setup.refused_before));
+        if setup.clients != Clients::Relayed {
+            world.servers.push(ApiServer::new(0, setup.nodes, setup.refused_before));
+        }
         for _ in 0..setup.boot_only_servers {
             let index = world.servers.len();
             world.servers.push(ApiServer::boot_only(index));
@@ -132,6 +175,7 @@ impl World {
                 crate::checks::after_election(self);
             }
             crate::clients::tick(self);
+            crate::relays::tick(self);
             crate::checks::each_tick(self, tick);
         }
     }
@@ -155,6 +199,23 @@ impl World {
         let hosts = [ip(node), moved_ip(node)];
         let is_of = |m: &&crate::raft::Listed| m.id != BOOT && hosts.contains(&host(&m.peer_url));
         self.raft.config.iter().find(is_of).map(|m| m.id)
+    }
+
+    /// A node's relay.
+    #[must_use]
+    pub fn relay(&self, node: usize) -> Option<&Relay> {
+        self.relays.iter().find(|relay| relay.node == node)
+    }
+
+    /// A node's relay, to change it.
+    pub fn relay_mut(&mut self, node: usize) -> Option<&mut Relay> {
+        self.relays.iter_mut().find(|relay| relay.node == node)
+    }
+
+    /// Each client's connections to a member: those of `servers`, then those of `relays`.
+    pub(crate) fn sockets_to(&self, id: MemberId) -> impl Iterator<Item = u32> {
+        let direct = self.servers.iter().map(move |server| server.sockets_to(id));
+        direct.chain(self.relays.iter().map(move |relay| relay.sockets_to(id)))
     }
 
     /// Whether boot etcd is a member.
@@ -207,7 +268,9 @@ impl World {
     #[must_use]
     pub fn api_answers(&self) -> bool {
         self.api_elsewhere
-            || self.raft.spare_voters() >= 0 && self.servers.iter().any(|s| s.reaches_etcd(self))
+            || self.raft.spare_voters() >= 0
+                && (self.servers.iter().any(|s| s.reaches_etcd(self))
+                    || self.relays.iter().any(|r| r.has_api_server && r.home(self).is_some()))
     }
 }
 
@@ -256,6 +319,7 @@ fn initial_api(setup: &Setup) -> Api {
         settings: 0,
         pod: 0,
         bootstrap: None,
+        relays: BTreeMap::new(),
         count_at: None,
         counts: vec![None; setup.nodes],
         evicted: vec![None; setup.nodes],

@@ -13,3 +13,4 @@ mod model;
 mod negative_controls;
 mod planner;
 mod properties;
+mod relays;

@@ -13,7 +13,7 @@ use etcd_operator_model::model::{
     Alarm, CONVERGES, Change, HOLDS, INVARIANTS_HOLD, Pivot, STEPS, Target,
 };
 use etcd_operator_model::pods::{BAD, BROKEN};
-use etcd_operator_model::{BOOT, BootHost, Setup};
+use etcd_operator_model::{BOOT, BootHost, Clients, Setup};
 use etcd_operator_plan::{
     Etcd, Founding, MemberId, Observed, Plan, Removal, Restart, RunsWith, Step, Stores, WaitFor,
     plan,
@@ -141,8 +141,7 @@ fn a_new_pod_is_rolled_out_or_rolled_back_despite_faults() {
         (3, 3, 2, Change::Pod(1)),
         (3, 3, 1, Change::Pod(BAD)),
         (3, 3, 1, Change::Pod(BROKEN)),
-        // These get a fault only in a full run, because five restarts with 145 s of waiting each
-        // are slow.
+        // These get a fault only in a full run, because they have many states.
         (4, 4, most() - 1, Change::Pod(1)),
         (5, 5, most() - 1, Change::Pod(1)),
     ]));
@@ -230,6 +229,10 @@ fn a_pivot_survives_faults_at_any_point() {
         ("an API server that lists only boot".to_owned(), Pivot::new(boot_only, 0, plan)),
         ("to 1, boot elsewhere".to_owned(), Pivot::new(elsewhere, faults, plan)),
         ("to 1".to_owned(), Pivot::new(Setup::of(1, 1), faults, plan)),
+        (
+            "to 1, with a relay on another node".to_owned(),
+            Pivot::new(Setup::of(2, 1), faults, plan),
+        ),
         ("to 2".to_owned(), Pivot::new(Setup::of(2, 2), faults, plan)),
         ("to 3".to_owned(), Pivot::new(Setup::of(3, 3), faults, plan)),
     ];
@@ -240,6 +243,33 @@ fn a_pivot_survives_faults_at_any_point() {
     let missing: Vec<_> = STEPS.iter().chain(&HOLDS).filter(is_missing).collect();
     println!("never reached: {missing:?}");
     assert!(faults < 2 || missing.is_empty(), "never reached: {missing:?}");
+}
+
+#[test]
+fn a_pivot_without_relays_survives_faults_at_any_point() {
+    let jobs = [
+        (
+            "to 1, direct, boot elsewhere",
+            Setup { boot: BootHost::Elsewhere, ..Setup::direct(1, 1) },
+        ),
+        ("to 1, direct", Setup::direct(1, 1)),
+        ("to 2, direct", Setup::direct(2, 2)),
+        ("to 3, direct", Setup::direct(3, 3)),
+        ("to 1, mixed", Setup { clients: Clients::Mixed, ..Setup::of(2, 1) }),
+    ];
+    let jobs = jobs.map(|(name, setup)| (name.to_owned(), Pivot::new(setup, most(), plan)));
+    assert_reached(&survive(jobs.into()), &["boot is removed"]);
+}
+
+#[test]
+fn scaling_and_rollouts_without_relays_survive_faults() {
+    let changes =
+        [(1, Change::Size(3)), (3, Change::Size(1)), (3, Change::Settings), (3, Change::Pod(1))];
+    let jobs = changes.map(|(size, change)| {
+        let pivot = Pivot::new(Setup::direct(3, size), most(), plan).then(change);
+        (format!("{change:?} at {size}, direct"), pivot)
+    });
+    assert_reached(&survive(jobs.into()), &["Promote", "RemoveMember", "RollOut"]);
 }
 
 /// Removes boot etcd without checking the gate.
@@ -278,6 +308,8 @@ fn wrong_planners_are_caught() {
     let wrong = |planner| Pivot::new(Setup::of(3, 3), 0, planner);
     assert!(explore("without gate", wrong(without_gate)).contains(INVARIANTS_HOLD));
     assert!(explore("without tombstone", wrong(without_tombstone)).contains(CONVERGES));
+    let without_reports = Pivot::new(Setup::of(2, 1), 1, crate::relays::without_reports);
+    assert!(explore("without the relays' reports", without_reports).contains(INVARIANTS_HOLD));
     let hasty = || wrong(hasty).then(Change::Settings);
     assert!(explore("hasty", hasty().with_unchecked_restarts()).contains(INVARIANTS_HOLD));
     // The keepers' own quorum check prevents the violation.

@@ -151,7 +151,7 @@ fn removing_the_leader_is_flagged_and_costs_an_election() {
 
 #[test]
 fn not_waiting_for_the_clients_fails_writes() {
-    let setup = Setup { refused_before: 9, ..Setup::of(3, 3) };
+    let setup = Setup { refused_before: 9, ..Setup::direct(3, 3) };
     let world = drive(without_waiting_for_clients, &setup, 600);
     assert!(
         !world.boot_listed() && !world.trace.failed.is_empty(),

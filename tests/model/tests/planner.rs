@@ -1,7 +1,8 @@
 //! Fixed histories whose outcome is known.
 
 use etcd_operator_model::{
-    AtSignal, BootHost, Edit, Event, Fault, FinalState, Interrupt, Run, Setup, Visibility, World,
+    AtSignal, BootHost, Clients, Edit, Event, Fault, FinalState, Interrupt, Run, Setup, Visibility,
+    World,
 };
 use etcd_operator_plan::{HoldReason, plan};
 
@@ -33,8 +34,9 @@ fn pass(run: &mut Run) {
 
 #[test]
 fn the_pivot_completes_at_every_size_and_no_write_fails() {
-    for (nodes, size) in [(1, 1), (2, 2), (3, 1), (3, 3), (5, 5), (5, 3)] {
-        let mut run = Run::new(&Setup::of(nodes, size), plan);
+    let sizes = [(1, 1), (2, 2), (3, 1), (3, 3), (5, 5), (5, 3)];
+    for (clients, (nodes, size)) in Clients::ALL.into_iter().flat_map(|c| sizes.map(|s| (c, s))) {
+        let mut run = Run::new(&Setup { clients, ..Setup::of(nodes, size) }, plan);
         assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
         assert_pivoted(&run, size as usize);
         let trace = &run.world.trace;
@@ -70,7 +72,7 @@ fn an_api_server_that_lists_only_boot_is_held_however_long() {
 
 #[test]
 fn old_api_servers_are_waited_for_in_their_backoff() {
-    let mut run = Run::new(&Setup { refused_before: 12, ..Setup::of(3, 3) }, plan);
+    let mut run = Run::new(&Setup { refused_before: 12, ..Setup::direct(3, 3) }, plan);
     assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
     assert_pivoted(&run, 3);
     assert_eq!(run.world.trace.failed, Vec::<u64>::new(), "{}", log(&run.world));
@@ -170,15 +172,17 @@ fn one_grows_to_three_and_to_five_after_the_pivot() {
 
 #[test]
 fn one_to_three_to_five_to_three_to_one_without_a_failed_write() {
-    let mut run = Run::new(&Setup::of(5, 1), plan);
-    assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
-    for size in [3, 5, 3, 1] {
-        run.happen(&Event::Edit(Edit::Size(size)));
+    for clients in Clients::ALL {
+        let mut run = Run::new(&Setup { clients, ..Setup::of(5, 1) }, plan);
         assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
-        assert_pivoted(&run, size as usize);
+        for size in [3, 5, 3, 1] {
+            run.happen(&Event::Edit(Edit::Size(size)));
+            assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
+            assert_pivoted(&run, size as usize);
+        }
+        assert_eq!(run.world.trace.failed, Vec::<u64>::new(), "{}", log(&run.world));
+        assert_eq!(run.world.trace.elections, 0, "{}", log(&run.world));
     }
-    assert_eq!(run.world.trace.failed, Vec::<u64>::new(), "{}", log(&run.world));
-    assert_eq!(run.world.trace.elections, 0, "{}", log(&run.world));
 }
 
 #[test]
@@ -216,7 +220,6 @@ fn a_node_that_stays_away_is_replaced_by_another_and_its_member_stays_out_when_i
     for (nodes, size) in [(4, 3), (6, 5)] {
         let mut run = Run::new(&Setup::of(nodes, size), plan);
         assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
-        // The API server is on the first.
         let lost = run.world.member_on(1).expect("a member");
         run.happen(&Event::Fault(Fault::PowerCut(1)));
         assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
