@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use etcd_operator_model::relays::RelayFault;
 use etcd_operator_model::{Ms, Setup, Violation};
 use tokio::time::Instant;
 
@@ -25,6 +26,8 @@ pub struct Case {
     pub boot_peer_url: Option<&'static str>,
     /// A node with a slow link: its index, the entries per second, and until when.
     pub slow: Option<(usize, u64, Ms)>,
+    /// What is wrong with the last node's relay, from the start until after gRPC's longest backoff.
+    pub relay_faults: &'static [RelayFault],
     /// What happens after the pivot. The fault then applies to the processes that start with it.
     pub after: After,
     /// How boot etcd runs.
@@ -47,6 +50,7 @@ impl Case {
             two_controllers: false,
             boot_peer_url: None,
             slow: None,
+            relay_faults: &[],
             after: After::Nothing,
             boot_is: BootIs::Default,
             standalone: false,
@@ -77,6 +81,8 @@ pub struct Outcome {
     pub calls: BTreeMap<Who, Vec<String>>,
     /// When each of them was made.
     pub times: BTreeMap<Who, Vec<Instant>>,
+    /// Whether the status says that all API servers use relays.
+    pub has_relay_endpoint: bool,
     /// The Events, in order.
     pub events: Vec<String>,
     /// The names of the members, as etcd lists them.

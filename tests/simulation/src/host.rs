@@ -10,6 +10,8 @@ use etcd_operator_etcd::dial::{Answer, Dial, Endpoint};
 use etcd_operator_etcd::wal::Owner;
 use etcd_operator_model::raft::ProcessState;
 use etcd_operator_model::{BOOT, boot};
+use etcd_operator_relay::DEFAULT_PORT;
+use etcd_operator_relay::status::Status;
 use etcd_operator_types::ClusterId;
 use futures::future::BoxFuture;
 use rustix::process::Signal;
@@ -122,6 +124,14 @@ impl Host for Connector {
                 .make(|| "?reach".into(), look)
                 .await
                 .unwrap_or_else(|_| Err("no answer".into()))
+        })
+    }
+
+    fn relay_status(&self, port: u16) -> BoxFuture<'_, Option<Status>> {
+        Box::pin(async move {
+            let look = async { disk::relay::status(&self.root, &lock(&self.world), self.node) };
+            let status = self.calls.make(|| "?relay".into(), look).await.ok()?;
+            status.filter(|_| port == DEFAULT_PORT)
         })
     }
 

@@ -4,8 +4,8 @@
 //! and their clock is paused and advances when they are idle, so a pivot takes about a second.
 //!
 //! [`simulate`] runs one [`Case`], which says which process crashes in which call and what else
-//! happens. Kubelets and keepers are simulated (`disk/keeper.rs`). The real keeper has its own
-//! tests, with real data directories.
+//! happens. Kubelets, keepers and relays are simulated (`disk/`). The real keeper and the real
+//! relay have their own tests, with real etcds.
 
 #![allow(
     clippy::expect_used,
@@ -37,6 +37,10 @@ pub const CLUSTER: &str = "kube-etcd";
 /// The operator's namespace.
 pub const NAMESPACE: &str = "etcd-system";
 const REPOSITORY: &str = "registry.example/etcd";
+
+/// The wall clock at the start of each case. Between cases the simulated clock follows real time
+/// from 2026-01-01, so this must lie further ahead than any run lasts.
+const START: &str = "2026-02-01T00:00:00Z";
 
 /// One step of the clock, which is also the interval at which keepers read their order.
 pub const STEP_MS: Ms = 100;

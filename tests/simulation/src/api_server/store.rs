@@ -143,7 +143,7 @@ impl Objects {
             None => {
                 metadata["uid"] = json!(format!("uid-{}", self.version + 1));
                 metadata["generation"] = json!(1);
-                metadata["creationTimestamp"] = json!("2026-01-01T00:00:00Z");
+                metadata["creationTimestamp"] = json!(crate::START);
             }
         }
         let is_over = object["metadata"]["deletionTimestamp"].is_string()
@@ -220,6 +220,10 @@ impl Objects {
                 {
                     fields.remove("status");
                 }
+                // A recorder does not use `Dial`, and would connect to the real network.
+                if request.plural == "etcdbackups" {
+                    object["spec"]["suspend"] = json!(true);
+                }
                 Ok(self.store(key, object, None))
             }
             Method::PUT => {
@@ -291,7 +295,7 @@ fn conflict(why: &str) -> Refused {
 }
 
 fn has_status(plural: &str) -> bool {
-    ["etcdclusters", "etcdmembers"].contains(&plural)
+    ["etcdclusters", "etcdmembers", "etcdbackups", "etcdrestores"].contains(&plural)
 }
 
 /// A write to the object keeps its status, and a write to the status keeps everything else.

@@ -1,9 +1,10 @@
 //! The nodes' disks and `/proc`, as real files in a temporary directory. The real agents use them,
-//! and the simulated kubelets and keepers act on them.
+//! and the simulated kubelets, keepers and relays act on them.
 
 mod binary;
 mod keeper;
 mod proc;
+pub(crate) mod relay;
 
 pub(crate) use proc::boot_process;
 use std::fs;
@@ -17,7 +18,8 @@ use etcd_operator_model::world::{ELSEWHERE, ip};
 use etcd_operator_model::{BOOT, BootHost, World, nodes};
 use etcd_operator_node::contract::{Paths, Run};
 use keeper::KeeperProcess;
-use proc::{MEMBER_PIDS, etcd_process};
+use proc::{Listener, MEMBER_PIDS, etcd_process};
+use relay::RelayProcess;
 
 use crate::case::BootIs;
 use crate::versions::VERSION;
@@ -39,8 +41,9 @@ pub(crate) enum OrderCheck {
 pub(crate) struct Disks {
     root: tempfile::TempDir,
     keepers: Vec<KeeperProcess>,
+    relays: Vec<RelayProcess>,
     /// Each node's `/proc/net/tcp` as it was written last.
-    sockets: Vec<String>,
+    sockets: Vec<Option<Vec<Listener>>>,
     boot_is: BootIs,
     pub(crate) keepers_check: OrderCheck,
     /// Whether no disk has space for a backup.
@@ -80,10 +83,11 @@ impl Disks {
         let has_room = rustix::fs::statvfs(memory)
             .is_ok_and(|s| s.f_bavail.saturating_mul(s.f_frsize) > 2 << 30);
         let root = if has_room { builder.tempdir_in(memory)? } else { builder.tempdir()? };
-        let disks = Self {
+        let mut disks = Self {
             root,
             keepers: world.nodes.iter().map(|_| KeeperProcess::default()).collect(),
-            sockets: vec![String::new(); world.nodes.len()],
+            relays: vec![RelayProcess::default(); world.nodes.len()],
+            sockets: vec![None; world.nodes.len()],
             boot_is,
             keepers_check: OrderCheck::Full,
             are_full: false,
@@ -94,6 +98,13 @@ impl Disks {
             fs::create_dir_all(args.static_pods())?;
             fs::create_dir_all(args.proc.join("net"))?;
             disks.upgrade(node);
+        }
+        for relay in &world.relays {
+            disks.install_relay(world, relay.node);
+        }
+        disks.api_servers(world)?;
+        for node in 0..world.nodes.len() {
+            disks.sockets(world, node);
         }
         if let Some(node) = boot_node(world) {
             let args = disks.agent_args(node);
@@ -114,6 +125,7 @@ impl Disks {
         Ok(Self {
             root,
             keepers,
+            relays: self.relays.clone(),
             sockets,
             boot_is: self.boot_is,
             keepers_check: self.keepers_check,
@@ -213,6 +225,7 @@ impl Disks {
         }
         for node in 0..world.nodes.len() {
             self.keeper(world, node);
+            self.relay(world, node);
             let member = world.nodes[node].keeper.as_ref().and_then(|keeper| keeper.order);
             etcd_process(self.root.path(), world, node, member, MEMBER_PIDS);
             self.sockets(world, node);

@@ -164,7 +164,7 @@ impl Simulation<'_> {
 
     pub(super) fn delete_cluster(&self) {
         let mut cluster = self.cluster();
-        cluster["metadata"]["deletionTimestamp"] = json!("2026-01-01T01:00:00Z");
+        cluster["metadata"]["deletionTimestamp"] = json!("2026-02-01T01:00:00Z");
         self.store.put("etcdclusters", NAMESPACE, CLUSTER, cluster);
     }
 

@@ -69,7 +69,16 @@ impl Simulation<'_> {
         let is_over =
             self.changed_at.is_none() || !matches!(self.case.after, After::Downgrade(Some(_)));
         let has_moved = self.case.standalone || is_true("PivotComplete");
-        is_over && self.dead.is_empty() && power && up && size && has_moved && is_healthy
+        let has_relay =
+            |node| self.gone() == Some(node) || self.disks.is_relay_current(&world, node);
+        is_over
+            && self.dead.is_empty()
+            && power
+            && up
+            && size
+            && has_moved
+            && is_healthy
+            && (self.case.standalone || (0..world.nodes.len()).all(has_relay))
     }
 
     /// Whether only the archived data is left.

@@ -13,6 +13,7 @@ use etcd_operator_client::clock;
 use etcd_operator_model::raft::Raft;
 use etcd_operator_model::world::{ip, url};
 use etcd_operator_model::{Ms, World, checks};
+use etcd_operator_types::Timestamp;
 use serde_json::Value;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -23,13 +24,16 @@ use crate::case::{After, BootIs, Case, Outcome, Who};
 use crate::disk::{Disks, OrderCheck};
 use crate::installer::Machine;
 use crate::versions::convert;
-use crate::{CLUSTER, NAMESPACE, STEP_MS, SharedWorld, lock, objects};
+use crate::{CLUSTER, NAMESPACE, START, STEP_MS, SharedWorld, lock, objects};
 
 /// How long a process that died takes to be started again.
 const RESTART: Duration = Duration::from_secs(3);
 
 /// How often etcd compares the stores.
 const COMPACT_EVERY_MS: Ms = 300_000;
+
+/// When the relay's faults are repaired.
+const RELAY_REPAIRED_MS: Ms = 200_000;
 
 /// Runs a case on a runtime of its own.
 ///
@@ -59,7 +63,11 @@ fn with_paused_clock<T>(future: impl Future<Output = T>) -> T {
         .start_paused(true)
         .build()
         .expect("a runtime");
-    runtime.block_on(future)
+    runtime.block_on(async {
+        let start = Timestamp::parse(START).expect("a time");
+        tokio::time::advance(start.since(clock::now())).await;
+        future.await
+    })
 }
 
 struct Process {
@@ -114,6 +122,7 @@ impl<'a> Simulation<'a> {
         if case.standalone {
             (world.raft, world.api_elsewhere) = (Raft::nothing(), true);
             world.servers.clear();
+            world.relays.clear();
             // The writes to boot etcd do not belong to this cluster.
             world.trace = checks::Trace::default();
         }
@@ -122,6 +131,9 @@ impl<'a> Simulation<'a> {
         }
         if let Some((node, per_second, _)) = case.slow {
             world.raft.slow.insert(url(ip(node)), per_second);
+        }
+        for fault in case.relay_faults {
+            fault.inject(&mut world, case.setup.nodes - 1);
         }
         let mut disks = Disks::new(&world, case.boot_is).expect("temporary files");
         // Real keepers would hide a wrong order by rejecting it.
@@ -180,6 +192,7 @@ impl<'a> Simulation<'a> {
             violations: world.trace.violations.clone(),
             failed_writes: world.trace.failed.len(),
             keeper_upgrades: self.keeper_upgrades.clone(),
+            has_relay_endpoint: self.cluster()["status"]["relayEndpoint"].is_string(),
             events: self.store.notes(),
             members: world.raft.config.iter().map(|m| m.name.clone()).collect(),
             log: self.log(&world),
@@ -198,6 +211,11 @@ impl<'a> Simulation<'a> {
             {
                 world.raft.slow.remove(&url(ip(node)));
             }
+            if world.now == self.started + RELAY_REPAIRED_MS {
+                for fault in self.case.relay_faults {
+                    fault.repair(&mut world, self.case.setup.nodes - 1);
+                }
+            }
             if self.case.boot_is != BootIs::Default {
                 self.machine.tick(&mut world);
             }
@@ -209,6 +227,7 @@ impl<'a> Simulation<'a> {
             }
             self.disks.tick(&mut world);
         }
+        assert!(self.disks.relays_on_trial() <= 1, "relays are upgraded at once: {:?}", self.case);
         self.disturb_downgrade();
         let upgrading = self.disks.upgrading();
         if self.keeper_upgrades.last() != Some(&upgrading) {

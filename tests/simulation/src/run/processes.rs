@@ -114,7 +114,7 @@ impl Simulation<'_> {
 
     pub(super) fn controller_args(&self, name: &str) -> ControllerArgs {
         ControllerArgs {
-            relay_port: None,
+            relay_port: Some(etcd_operator_relay::DEFAULT_PORT),
             namespace: NAMESPACE.into(),
             holder: format!("controller-{name}"),
             api: ClientOptions::default(),

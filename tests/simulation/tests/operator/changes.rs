@@ -178,13 +178,13 @@ fn a_recreated_etcd_cluster_finds_its_members_with_any_kind_of_boot_etcd() {
 
 #[test]
 fn a_downgrade_that_is_disturbed_ends_with_members_that_can_read_their_data() {
-    // The times cover before and after the conversion, and between two restarts, which are 150 s
-    // apart.
+    // The times cover before and after the conversion, and between two restarts, which without
+    // relays are 150 s apart.
     for at in [3_000, 12_000, 20_000, 30_000, 100_000, 170_000, 300_000] {
         for what in [Meanwhile::Back, Meanwhile::Wipe(1), Meanwhile::Wipe(2)] {
             let outcome = simulate(&Case {
                 after: After::Downgrade(Some((at, what))),
-                ..Case::of(Setup::of(3, 3))
+                ..Case::of(if at < 100_000 { Setup::of(3, 3) } else { Setup::direct(3, 3) })
             });
             assert_eq!(failure(&outcome), None, "{at} ms, {what:?}: {}", outcome.log);
         }

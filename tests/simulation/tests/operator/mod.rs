@@ -9,6 +9,7 @@ mod changes;
 mod eviction;
 mod keeper_upgrade;
 mod pivot;
+mod relays;
 mod standalone;
 
 use std::collections::BTreeSet;

@@ -1,0 +1,56 @@
+//! The relays' part in a pivot, and API servers that have none.
+
+use etcd_operator_model::relays::RelayFault;
+use etcd_operator_model::{Clients, Setup};
+use etcd_operator_simulation::{After, Case, Who, simulate};
+
+use super::{crashes, failure, power_cuts, run_all, undisturbed};
+
+#[test]
+fn the_backoff_is_skipped_only_if_all_api_servers_have_relays() {
+    for clients in Clients::ALL {
+        let setup = Setup { clients, refused_before: 12, ..Setup::of(3, 3) };
+        let outcome = undisturbed(&Case::of(setup));
+        let is_relayed = clients == Clients::Relayed;
+        assert_eq!(outcome.has_relay_endpoint, is_relayed, "{clients:?}: {}", outcome.log);
+        assert_eq!(outcome.at < 60_000, is_relayed, "{clients:?}: {}", outcome.log);
+    }
+}
+
+#[test]
+fn boot_etcd_stays_until_each_relay_reaches_a_new_member() {
+    use RelayFault::{Dies, Firewall};
+    for relay_faults in [&[Firewall][..], &[Firewall, Dies]] {
+        let outcome = simulate(&Case { relay_faults, ..Case::of(Setup::of(2, 1)) });
+        assert_eq!(failure(&outcome), None, "{relay_faults:?}: {}", outcome.log);
+    }
+}
+
+#[test]
+fn the_agent_of_a_node_without_a_member_dies_in_each_of_its_calls() {
+    let base = Case::of(Setup::of(3, 1));
+    let reference = undisturbed(&base);
+    run_all("the agent that installs a relay", crashes(&reference, Who::Agent(1), &base));
+    run_all("the agent that configures a relay", crashes(&reference, Who::Agent(2), &base));
+}
+
+fn survives_without_relays(size: u32, after: After) {
+    let base = Case { after, ..Case::of(Setup::direct(3, size)) };
+    let reference = undisturbed(&base);
+    let mut cases = crashes(&reference, Who::Controller(0), &base);
+    cases.extend(crashes(&reference, Who::Agent(0), &base));
+    cases.extend(power_cuts(&reference, Who::Controller(0), &base));
+    run_all(&format!("without relays, to {size}, {after:?}"), cases);
+}
+
+#[test]
+fn a_pivot_without_relays_completes_despite_crashes() {
+    survives_without_relays(1, After::Nothing);
+    survives_without_relays(3, After::Nothing);
+}
+
+#[test]
+fn members_are_removed_and_restarted_without_relays_despite_crashes() {
+    survives_without_relays(3, After::Scale(1));
+    survives_without_relays(3, After::Settings);
+}
