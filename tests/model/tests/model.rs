@@ -1,8 +1,8 @@
 //! Explores every order of the events of a pivot, of the changes after it, and of a bootstrap, with
 //! one or two faults at any point.
 //!
-//! `make test` explores one fault. `make model` (`WORLD_ALL=1`) explores two for up to three
-//! members.
+//! `cargo test` explores one fault, and ignores the slow tests. `make model` (`WORLD_ALL=1`) runs
+//! all, with two faults for up to three members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -123,6 +123,7 @@ fn assert_reached(reached: &BTreeSet<&'static str>, all: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: run with make model"]
 fn corruption_is_held_at_size_two_and_repaired_at_size_three_despite_faults() {
     let flipped = |of, alarm| Change::FlippedBits { of, alarm };
     let reached = survive(after(&[
@@ -134,6 +135,7 @@ fn corruption_is_held_at_size_two_and_repaired_at_size_three_despite_faults() {
 }
 
 #[test]
+#[ignore = "slow: run with make model"]
 fn a_new_pod_is_rolled_out_or_rolled_back_despite_faults() {
     let reached = survive(after(&[
         (1, 1, 2, Change::Pod(1)),
@@ -189,6 +191,7 @@ fn scaling_and_replacement_survive_faults() {
 }
 
 #[test]
+#[ignore = "slow: run with make model"]
 fn new_settings_are_rolled_out_despite_faults() {
     let jobs = || {
         after(
@@ -262,6 +265,7 @@ fn a_pivot_without_relays_survives_faults_at_any_point() {
 }
 
 #[test]
+#[ignore = "slow: run with make model"]
 fn scaling_and_rollouts_without_relays_survive_faults() {
     let changes =
         [(1, Change::Size(3)), (3, Change::Size(1)), (3, Change::Settings), (3, Change::Pod(1))];
