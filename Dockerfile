@@ -5,7 +5,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compil
 WORKDIR /src
 COPY . .
 # .cargo/config.toml makes the binary static, and puts it below target/<host triple>.
-RUN cargo build --release --locked --bin etcd-operator && cp "target/$(rustc --print host-tuple)/release/etcd-operator" /etcd-operator
+RUN cargo build --release --locked -p etcd-operator --bin etcd-operator && cp "target/$(rustc --print host-tuple)/release/etcd-operator" /etcd-operator
 
 FROM scratch
 COPY --from=build /etcd-operator /etcd-operator

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the release files, without a container engine (`make dist`). Needs cargo, protoc, jq, GNU tar and gzip.
+# Builds the release files, without a container engine (`make dist`). Needs cargo, jq, GNU tar and gzip.
 #
 #   IMAGE=HOST/NAME:TAG   name of the image, in its archive and in the chart (default: localhost/etcd-operator:v<version>)
 #   DIST_URL=URL          where you will publish the files, for the krew manifest (default: none, the bare file name)
@@ -26,8 +26,8 @@ if [ -n "${DIST_BINARY:-}" ]; then
     binary=$(realpath "$DIST_BINARY")
     compression=-1
 else
-    command -v protoc > /dev/null || die "protoc is missing; on Debian, install protobuf-compiler and libprotobuf-dev"
-    binary=$(cd "$root" && cargo build --release --locked --bin etcd-operator --message-format=json-render-diagnostics | jq -r '.executable // empty')
+    # Without -p, the dependencies would get the features that the tests' crates ask for.
+    binary=$(cd "$root" && cargo build --release --locked -p etcd-operator --bin etcd-operator --message-format=json-render-diagnostics | jq -r '.executable // empty')
     compression=-9
 fi
 # A dynamic binary names its loader in its first page.
