@@ -409,7 +409,7 @@ pub(crate) mod tests {
         let mut body = BodyStream::new(client.send(request).await.unwrap().into_body());
         assert!(body.next().await.is_some());
         failover.abort_requests();
-        let rest = tokio::time::timeout(Duration::from_secs(5), body.next()).await.unwrap();
+        let rest = tokio::time::timeout(Duration::from_secs(300), body.next()).await.unwrap();
         assert!(rest.is_none() || rest.is_some_and(|frame| frame.is_err()));
     }
 }

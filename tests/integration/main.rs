@@ -22,4 +22,5 @@ mod keeper;
 mod ports;
 mod recover;
 mod relay;
+mod wait;
 mod witness;

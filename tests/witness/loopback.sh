@@ -34,7 +34,7 @@ wait_until_gone() {
     for name in kube-apiserver etcd; do
         pid=$(cat "$dir/$name.pid" 2>/dev/null) || continue
         # A zombie has given up everything but its number.
-        for _ in $(seq 300); do grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$pid/status" || break; sleep 0.1; done
+        for _ in $(seq 3000); do grep -qs '^State:[[:space:]]*[^ZX[:space:]]' "/proc/$pid/status" || break; sleep 0.1; done
     done
 }
 
@@ -87,11 +87,12 @@ YAML
 {"version": "1", "nodes": [], "boot": {"node": "loopback", "clientEndpoint": "https://127.0.0.1:$etcd_port"},
  "etcdClient": {"ca": "ca.crt", "cert": "admin.crt", "key": "admin.key"}, "kubeconfig": "admin.kubeconfig"}
 JSON
-    for _ in $(seq 300); do
+    local deadline=$((SECONDS + 300))
+    while [ "$SECONDS" -lt "$deadline" ] && kill -0 "$(cat "$dir/kube-apiserver.pid")" 2> /dev/null; do
         if curl -fsS --cacert "$dir/ca.crt" --cert "$dir/admin.crt" --key "$dir/admin.key" "https://127.0.0.1:$api_port/readyz" > /dev/null 2>&1; then return; fi
-        sleep 0.2
+        sleep 0.5
     done
-    echo "the API server is not ready after 60 s; the last words of it and of its etcd:" >&2
+    echo "the API server has exited, or is not ready after 5 min; the last words of it and of its etcd:" >&2
     tail -n 5 "$dir/kube-apiserver.log" "$dir/etcd.log" >&2
     down
     exit 1

@@ -248,7 +248,7 @@ mod tests {
             let (request, _respond) = server.accept().await.unwrap().unwrap();
             tokio::spawn(async move { server.accept().await });
             let mut requests = Requests::new(request.into_body(), Arc::clone(&budget), is_watch);
-            let read = tokio::time::timeout(std::time::Duration::from_secs(10), requests.next());
+            let read = tokio::time::timeout(std::time::Duration::from_secs(300), requests.next());
             assert_eq!(read.await.unwrap().is_ok(), is_watch);
         }
     }

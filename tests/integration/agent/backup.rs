@@ -1,16 +1,16 @@
 //! Backups to the node's disk.
 
-use std::io::Read as _;
-
 use etcd_operator_api::member::{BackupReport, BackupTaken, EtcdMember, EtcdMemberSpec, Role};
 use etcd_operator_bed::small_disk::SmallDisk;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::harness::{Bed, Etcd};
-use super::{MEMBER, SOON, seat, spec};
+use super::{MEMBER, seat, spec};
+use crate::backup::common::incompressible;
+use crate::wait::PATIENCE;
 
-fn backup_request(id: &str, keep: u32, timeout_seconds: i64) -> serde_json::Value {
+fn backup_request(id: &str, keep: u32, timeout_seconds: u64) -> serde_json::Value {
     let backup =
         json!({ "name": "nightly", "id": id, "keep": keep, "timeoutSeconds": timeout_seconds });
     json!({ "backups": [backup] })
@@ -18,7 +18,7 @@ fn backup_request(id: &str, keep: u32, timeout_seconds: i64) -> serde_json::Valu
 
 /// Creates a member whose client URL is that of `etcd`.
 async fn create_member_at(bed: &Bed, etcd: &Etcd) {
-    let status = bed.client(etcd).await.status(SOON).await.unwrap();
+    let status = bed.client(etcd).await.status(PATIENCE).await.unwrap();
     let mut seat = seat();
     seat.order.client_url.clone_from(&etcd.endpoint);
     seat.order.cluster_id = Some(status.cluster_id.to_string());
@@ -47,17 +47,16 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
     let boot = bed.boot().await;
     let client = bed.client(&boot).await;
     for n in 0..100 {
-        client.put(&format!("key-{n}"), vec![b'x'; 1000], SOON).await.unwrap();
+        client.put(&format!("key-{n}"), vec![b'x'; 1000], PATIENCE).await.unwrap();
     }
-    let own = client.status(SOON).await.unwrap();
+    let own = client.status(PATIENCE).await.unwrap();
     create_member_at(&bed, &boot).await;
     let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
-    let wait_for_report = |id: &'static str| {
-        bed.wait(MEMBER, "a report", SOON, move |member| report(member, id).is_some())
-    };
+    let wait_for_report =
+        |id: &'static str| bed.wait(MEMBER, "a report", move |member| report(member, id).is_some());
 
     for (n, id) in ["run-1", "run-2", "run-3"].into_iter().enumerate() {
-        bed.patch(MEMBER, backup_request(id, 2, 60)).await;
+        bed.patch(MEMBER, backup_request(id, 2, PATIENCE.as_secs())).await;
         let reported = report(&wait_for_report(id).await, id).unwrap();
         let taken =
             reported.taken.unwrap_or_else(|| panic!("{}: {}", reported.reason, reported.message));
@@ -87,13 +86,13 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
     let _agent = bed.agent();
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
     let member = bed
-        .wait(MEMBER, "the next agent", SOON, |member| {
+        .wait(MEMBER, "the next agent", |member| {
             member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
         })
         .await;
     assert_eq!(report(&member, "run-4"), Some(reported));
 
-    bed.patch(MEMBER, backup_request("run-5", 2, 60)).await;
+    bed.patch(MEMBER, backup_request("run-5", 2, PATIENCE.as_secs())).await;
     assert!(
         report(&wait_for_report("run-5").await, "run-5")
             .unwrap()
@@ -109,11 +108,8 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
     let bed = Bed::up().await;
     let boot = bed.boot().await;
     let client = bed.client(&boot).await;
-    let mut random = std::fs::File::open("/dev/urandom").unwrap();
-    for n in 0..40 {
-        let mut value = vec![0; 1 << 20];
-        random.read_exact(&mut value).unwrap();
-        client.put(&format!("key-{n}"), value, SOON).await.unwrap();
+    for (n, value) in incompressible(40 << 20).chunks(1 << 20).enumerate() {
+        client.put(&format!("key-{n}"), value.to_vec(), PATIENCE).await.unwrap();
     }
     let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
     std::fs::create_dir_all(&dir).unwrap();
@@ -123,9 +119,8 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
     create_member_at(&bed, &boot).await;
     let mut outcomes = Vec::new();
     for (id, keep) in [("run-1", 2), ("run-2", 2), ("run-3", 2), ("run-4", 1)] {
-        bed.patch(MEMBER, backup_request(id, keep, 60)).await;
-        let member =
-            bed.wait(MEMBER, "a report", SOON, |member| report(member, id).is_some()).await;
+        bed.patch(MEMBER, backup_request(id, keep, PATIENCE.as_secs())).await;
+        let member = bed.wait(MEMBER, "a report", |member| report(member, id).is_some()).await;
         let reported = report(&member, id).unwrap();
         outcomes.push(reported.taken.and_then(|taken| taken.kept).ok_or(reported.reason));
     }

@@ -1,6 +1,6 @@
 //! The snapshot, drain and tombstone of boot etcd.
 
-use std::time::Duration;
+use std::os::unix::process::ExitStatusExt as _;
 
 use etcd_operator_api::member::{
     BootDrain, BootDrainStep, BootSpec, EtcdMember, EtcdMemberSpec, Role,
@@ -8,8 +8,9 @@ use etcd_operator_api::member::{
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::harness::{Bed, Etcd, eventually};
-use super::{SOON, spec};
+use super::harness::{Bed, Etcd};
+use super::spec;
+use crate::wait::{PATIENCE, eventually, wait_for};
 
 const BOOT: &str = "kube-etcd--boot";
 
@@ -29,7 +30,7 @@ fn drain_step(member: &EtcdMember) -> Option<BootDrainStep> {
 
 async fn wait_for_journal(bed: &Bed, step: &str) {
     let journal = bed.path("operator/etcd-system/kube-etcd/boot/drain.json");
-    eventually(&format!("the journal records {step}"), SOON, || async {
+    eventually(&format!("the journal records {step}"), || async {
         std::fs::read_to_string(&journal).is_ok_and(|text| text.contains(step))
     })
     .await;
@@ -42,7 +43,7 @@ async fn two_voters(bed: &Bed) -> (Etcd, Etcd, BootDrain) {
     let second = bed.second(&boot).await;
     bed.create(BOOT, boot_spec(&boot)).await;
     bed.certify(BOOT).await;
-    let list = bed.client(&second).await.member_list(Duration::from_secs(5)).await.unwrap();
+    let list = bed.client(&second).await.member_list(PATIENCE).await.unwrap();
     let member = list.members.iter().find(|member| member.name == "boot").unwrap();
     let drain = BootDrain {
         id: "d1".into(),
@@ -66,7 +67,7 @@ async fn boot_etcd_is_saved_drained_and_fenced_and_its_kill_needs_no_api() {
     // Clients of boot etcd are counted.
     let at_boot = bed.client(&boot).await;
     let watch = at_boot.hold_watch().await.unwrap();
-    bed.wait(BOOT, "a client of boot", SOON, |member| {
+    bed.wait(BOOT, "a client of boot", |member| {
         let clients =
             member.status.as_ref().map(|status| status.clients.clone()).unwrap_or_default();
         clients
@@ -78,28 +79,29 @@ async fn boot_etcd_is_saved_drained_and_fenced_and_its_kill_needs_no_api() {
     // Leadership moves and the drain starts. Boot etcd is removed only after the API has stopped.
     let at_second = bed.client(&second).await;
     let boot_id = drain.member_id.parse().unwrap();
-    let members = at_second.member_list(SOON).await.unwrap().members;
+    let members = at_second.member_list(PATIENCE).await.unwrap().members;
     let second_id = members.iter().find(|member| member.id != boot_id).unwrap().id;
     let _ = at_boot.move_leader(second_id).await;
     bed.patch(BOOT, json!({ "boot": { "drain": drain }, "countClients": [] })).await;
     wait_for_journal(&bed, "Signalled").await;
     bed.api_server.signal(Signal::STOP);
     at_second.member_remove(boot_id).await.unwrap();
-    let removed = std::time::Instant::now();
-    while boot.process.running() {
-        assert!(removed.elapsed() < Duration::from_secs(3), "boot outlived its removal");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    println!("boot was gone {} ms after MemberRemove returned", removed.elapsed().as_millis());
+    let exit =
+        wait_for("boot etcd to exit", String::new, || boot.process.child.try_wait().unwrap());
+    assert_eq!(
+        exit.signal(),
+        Some(Signal::KILL.as_raw()),
+        "boot etcd was left to finish its drain"
+    );
     drop(watch);
-    eventually("boot's manifest is archived", SOON, || async {
+    eventually("boot's manifest is archived", || async {
         bed.path("operator/etcd-system/kube-etcd/boot/manifest-archive/boot-etcd.yaml").exists()
     })
     .await;
     assert!(!bed.path("manifests/boot-etcd.yaml").exists());
 
     bed.api_server.signal(Signal::CONT);
-    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| {
+    bed.wait(BOOT, "the end of the drain", |member| {
         drain_step(member) == Some(BootDrainStep::Gone)
     })
     .await;
@@ -112,7 +114,7 @@ async fn take_and_check_snapshot(bed: &Bed, boot: &Etcd) {
     let address = boot.endpoint.trim_start_matches("https://");
     bed.patch(BOOT, json!({ "boot": { "snapshot": "s1" }, "countClients": [address] })).await;
     let member = bed
-        .wait(BOOT, "the snapshot", SOON, |member| {
+        .wait(BOOT, "the snapshot", |member| {
             member
                 .status
                 .as_ref()
@@ -140,7 +142,7 @@ async fn take_and_check_snapshot(bed: &Bed, boot: &Etcd) {
 
 async fn set_and_check_tombstone(bed: &Bed) {
     bed.patch(BOOT, json!({ "boot": { "tombstone": "t1" } })).await;
-    bed.wait(BOOT, "the tombstone", SOON, |member| {
+    bed.wait(BOOT, "the tombstone", |member| {
         member
             .status
             .as_ref()
@@ -164,7 +166,7 @@ async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
     let _agent = bed.agent();
     let (_boot, _second, drain) = two_voters(&bed).await;
     bed.patch(BOOT, json!({ "boot": { "drain": drain } })).await;
-    bed.wait(BOOT, "StartedAgain", Duration::from_secs(30), |member| {
+    bed.wait(BOOT, "StartedAgain", |member| {
         drain_step(member) == Some(BootDrainStep::StartedAgain)
     })
     .await;
@@ -193,7 +195,7 @@ async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     assert!(!boot.process.running(), "boot was killed");
     assert!(!bed.path("manifests/boot-etcd.yaml").exists());
     bed.api_server.signal(Signal::CONT);
-    bed.wait(BOOT, "the end of the drain", Duration::from_secs(60), |member| {
+    bed.wait(BOOT, "the end of the drain", |member| {
         drain_step(member) == Some(BootDrainStep::Gone)
     })
     .await;

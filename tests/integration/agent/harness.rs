@@ -21,6 +21,7 @@ use rcgen::{
 use serde_json::{Value, json};
 
 use super::process::{Process, tool};
+use crate::wait::{PATIENCE, eventually};
 
 pub const NAMESPACE: &str = "etcd-system";
 pub const NODE: &str = "cp1";
@@ -98,6 +99,7 @@ impl Bed {
         {
             std::fs::write(dir.join(name), text).unwrap();
         }
+        std::fs::write(dir.join("keeper"), "a keeper that never runs").unwrap();
         let tls = Tls { ca: ca.pem().into(), cert: cert.into(), key: key.into() };
 
         let (datastore, datastore_url) = start_datastore(&dir);
@@ -143,7 +145,7 @@ impl Bed {
             let request = http_get("/readyz");
             self.admin.request_text(request).await.is_ok()
         };
-        eventually("the API server is ready", Duration::from_secs(30), ready).await;
+        eventually("the API server is ready", ready).await;
     }
 
     async fn install(&self) {
@@ -189,7 +191,7 @@ impl Bed {
         bindings.create(&PostParams::default(), &from(binding)).await.unwrap();
         let served =
             || async { self.members().list(&kube::api::ListParams::default()).await.is_ok() };
-        eventually("the API server serves EtcdMembers", Duration::from_secs(20), served).await;
+        eventually("the API server serves EtcdMembers", served).await;
     }
 
     /// Applies a JSON patch to the EtcdMember CRD.
@@ -220,7 +222,6 @@ impl Bed {
         &self,
         name: &str,
         what: &str,
-        timeout: Duration,
         wanted: impl Fn(&EtcdMember) -> bool,
     ) -> EtcdMember {
         let members = self.members();
@@ -233,8 +234,8 @@ impl Bed {
                 return last.unwrap();
             }
             assert!(
-                started.elapsed() < timeout,
-                "not within {timeout:?}: {what}; last seen: {last:#?}"
+                started.elapsed() < PATIENCE,
+                "not within {PATIENCE:?}: {what}; last seen: {last:#?}"
             );
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
@@ -243,7 +244,7 @@ impl Bed {
     /// Signs the agent's CSRs and puts the certificates into the spec, as the controller does.
     pub async fn certify(&self, name: &str) {
         let member = self
-            .wait(name, "CSRs in the status", Duration::from_secs(20), |member| {
+            .wait(name, "CSRs in the status", |member| {
                 member.status.as_ref().is_some_and(|status| status.csr.is_some())
             })
             .await;
@@ -270,6 +271,9 @@ impl Bed {
             allowed_image_prefixes: vec!["registry.example/etcd".into()],
             // The test machine's disk may be fuller than a node's should be.
             backup_reserve: 1,
+            // The default is this large test binary, which the agent would hash, copy and sync
+            // before it starts any task.
+            keeper_binary: self.path("keeper"),
             ..AgentArgs::default()
         }
     }
@@ -308,7 +312,7 @@ impl Bed {
         std::fs::write(folder.join("boot-etcd.yaml"), serde_yaml_ng::to_string(&manifest).unwrap())
             .unwrap();
         let connected = self.client(&boot).await;
-        eventually("boot etcd responds", Duration::from_secs(20), || async {
+        eventually("boot etcd responds", || async {
             connected.member_list(Duration::from_secs(1)).await.is_ok()
         })
         .await;
@@ -322,12 +326,12 @@ impl Bed {
         let id = at_boot.member_add_learner(&format!("https://127.0.0.1:{peer}")).await.unwrap();
         let all = format!("boot={},second=https://127.0.0.1:{peer}", boot.peer);
         let second = self.etcd("second", client, peer, &all, "existing");
-        eventually("the learner is promoted", Duration::from_secs(20), || async {
+        eventually("the learner is promoted", || async {
             at_boot.member_promote(id).await.is_ok()
         })
         .await;
         let at_second = self.client(&second).await;
-        eventually("the second member responds", Duration::from_secs(20), || async {
+        eventually("the second member responds", || async {
             at_second.member_list(Duration::from_secs(1)).await.is_ok()
         })
         .await;
@@ -368,7 +372,7 @@ impl Bed {
         Etcd { process, endpoint, peer }
     }
 
-    /// Whether etcd fails at once when it is told to start a new cluster in this data directory.
+    /// Whether etcd fails when it is told to start a new cluster in this data directory.
     pub fn refuses_to_start(&self, data: &Path) -> bool {
         let url = format!("--listen-client-urls=http://127.0.0.1:{}", free_port());
         let advertised = url.replace("listen", "advertise");
@@ -381,7 +385,7 @@ impl Bed {
             &[url, advertised, peer, data],
         );
         let started = Instant::now();
-        while started.elapsed() < Duration::from_secs(10) {
+        while started.elapsed() < PATIENCE {
             if let Some(status) = etcd.child.try_wait().unwrap() {
                 return !status.success();
             }
@@ -483,17 +487,4 @@ fn http_get(path: &str) -> http::Request<Vec<u8>> {
 fn init_test_logging() -> Option<()> {
     std::env::var_os("AGENT_TEST_LOG")?;
     tracing_subscriber::fmt().with_test_writer().try_init().ok()
-}
-
-/// Polls until the condition holds.
-pub async fn eventually<F: Future<Output = bool>>(
-    what: &str,
-    timeout: Duration,
-    condition: impl Fn() -> F,
-) {
-    let started = Instant::now();
-    while !condition().await {
-        assert!(started.elapsed() < timeout, "not within {timeout:?}: {what}");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
 }

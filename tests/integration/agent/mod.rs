@@ -14,12 +14,13 @@ use etcd_operator_api::member::{
     EtcdMember, EtcdMemberSpec, OrderSpec, PreflightSpec, Role, RunSpec, Seat,
 };
 use futures::StreamExt as _;
-use harness::{Bed, CLUSTER, NODE, eventually};
+use harness::{Bed, CLUSTER, NODE};
 use kube::api::{WatchEvent, WatchParams};
 use rustix::process::Signal;
 use serde_json::json;
 
-const SOON: Duration = Duration::from_secs(20);
+use crate::wait::{PATIENCE, eventually};
+
 const MEMBER: &str = "kube-etcd-cp1";
 
 fn spec(role: Role) -> EtcdMemberSpec {
@@ -101,10 +102,8 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
 
     bed.certify(MEMBER).await;
     let order = bed.path("operator/etcd-system/kube-etcd/order.json");
-    eventually("order and manifest are written", SOON, || async {
-        order.exists() && manifest.exists()
-    })
-    .await;
+    eventually("order and manifest are written", || async { order.exists() && manifest.exists() })
+        .await;
     assert!(bed.path("operator/etcd-system/kube-etcd/pki/server.crt").exists());
 
     // The keeper reports through its state file.
@@ -114,7 +113,7 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
     });
     std::fs::write(bed.path("operator/etcd-system/kube-etcd/state.json"), state.to_string())
         .unwrap();
-    bed.wait(MEMBER, "the keeper's state in the status", SOON, |member| {
+    bed.wait(MEMBER, "the keeper's state in the status", |member| {
         member
             .status
             .as_ref()
@@ -126,7 +125,7 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
     // A deleted manifest is restored byte for byte.
     let text = std::fs::read(&manifest).unwrap();
     std::fs::remove_file(&manifest).unwrap();
-    eventually("the manifest is restored", SOON, || async { manifest.exists() }).await;
+    eventually("the manifest is restored", || async { manifest.exists() }).await;
     assert_eq!(std::fs::read(&manifest).unwrap(), text);
 
     // Four reconciles in a steady state write nothing.
@@ -153,13 +152,13 @@ async fn a_second_agent_causes_no_flood_of_writes(bed: &Bed) {
     let mut changes = bed.members().watch(&params, version).await.unwrap().boxed();
 
     let second = bed.agent();
-    let first = tokio::time::timeout(SOON, changes.next()).await.unwrap();
+    let first = tokio::time::timeout(PATIENCE, changes.next()).await.unwrap();
     assert!(matches!(first, Some(Ok(WatchEvent::Modified(_)))), "{first:?}");
     let writes = changes.take_until(tokio::time::sleep(Duration::from_secs(3))).count().await;
     assert!(writes < 20, "{writes} writes");
 
     drop(second);
-    bed.wait(MEMBER, "the first agent's status", SOON, |member| key(member) == key(&before)).await;
+    bed.wait(MEMBER, "the first agent's status", |member| key(member) == key(&before)).await;
 }
 
 /// Creates the member, and checks that only the preflight check of an occupied port fails.
@@ -181,7 +180,7 @@ async fn create_member_with_preflight(bed: &Bed) {
     .await;
 
     let member = bed
-        .wait(MEMBER, "nonce, clock, CSRs and preflight", SOON, |member| {
+        .wait(MEMBER, "nonce, clock, CSRs and preflight", |member| {
             member.status.as_ref().is_some_and(|status| status.preflight.is_some())
         })
         .await;
@@ -211,7 +210,7 @@ async fn ignores_other_nodes_and_rejects_invalid_specs(bed: &Bed) {
     )
     .await;
     let invalid = bed
-        .wait("invalid", "the refusal", SOON, |member| {
+        .wait("invalid", "the refusal", |member| {
             member.status.as_ref().is_some_and(|status| status.problem == "InvalidSpec")
         })
         .await;
@@ -227,7 +226,7 @@ async fn the_node_is_not_changed_without_the_api_and_is_repaired_with_it() {
     bed.create(MEMBER, EtcdMemberSpec { seat: Some(seat()), ..spec(Role::Member) }).await;
     bed.certify(MEMBER).await;
     let manifest = bed.path("manifests/etcd-kube-etcd.yaml");
-    eventually("the manifest is written", SOON, || async { manifest.exists() }).await;
+    eventually("the manifest is written", || async { manifest.exists() }).await;
 
     bed.api_server.signal(Signal::KILL);
     while bed.api_server.running() {
@@ -240,9 +239,9 @@ async fn the_node_is_not_changed_without_the_api_and_is_repaired_with_it() {
     assert!(!manifest.exists(), "the agent applied a stale spec");
 
     bed.restart_api_server().await;
-    eventually("the manifest is restored", SOON, || async { manifest.exists() }).await;
+    eventually("the manifest is restored", || async { manifest.exists() }).await;
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
-    bed.wait(MEMBER, "the new nonce", SOON, |member| {
+    bed.wait(MEMBER, "the new nonce", |member| {
         member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
     })
     .await;
@@ -256,15 +255,15 @@ async fn the_nonce_is_echoed_while_the_crd_lacks_status_fields() {
     let _agent = bed.agent();
     let has_csr = |member: &EtcdMember| member.status.as_ref().is_some_and(|s| s.csr.is_some());
     bed.create(MEMBER, spec(Role::Candidate)).await;
-    bed.wait(MEMBER, "the full status", SOON, has_csr).await;
+    bed.wait(MEMBER, "the full status", has_csr).await;
 
     // The restore of an old backup has the same effect.
     let remove = |field: &str| json!({ "op": "remove", "path": format!("{FIELDS}/{field}") });
     bed.patch_crd(json!([remove("csr"), remove("offers")])).await;
-    bed.wait(MEMBER, "the API server prunes the field", SOON, |member| !has_csr(member)).await;
+    bed.wait(MEMBER, "the API server prunes the field", |member| !has_csr(member)).await;
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
     let member = bed
-        .wait(MEMBER, "the new nonce", SOON, |member| {
+        .wait(MEMBER, "the new nonce", |member| {
             member.status.as_ref().is_some_and(|status| status.observed_nonce == "n2")
         })
         .await;
@@ -272,5 +271,5 @@ async fn the_nonce_is_echoed_while_the_crd_lacks_status_fields() {
 
     let crd = serde_json::to_value(<EtcdMember as kube::CustomResourceExt>::crd()).unwrap();
     bed.patch_crd(json!([{ "op": "replace", "path": FIELDS, "value": crd.pointer(FIELDS) }])).await;
-    bed.wait(MEMBER, "the full status without a new nonce", 3 * SOON, has_csr).await;
+    bed.wait(MEMBER, "the full status without a new nonce", has_csr).await;
 }

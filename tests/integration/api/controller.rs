@@ -4,6 +4,7 @@ use std::io::Write as _;
 use std::process::Command;
 
 use super::harness::{Api, Running};
+use crate::wait::wait_for_text;
 
 /// Runs the real controller against EtcdClusters that have no CA.
 pub fn controllers_serve_metrics_and_probes(api: &Api) {
@@ -89,15 +90,10 @@ fn start_controller(api: &Api, port: u16, holder: &str) -> Running {
 
 /// Polls a page until it contains all of `lines`, and returns it.
 fn wait_for_page(what: &str, port: u16, path: &str, lines: &[&str]) -> String {
-    let mut last = None;
-    for _ in 0..300 {
-        last = http(port, path);
-        if last.as_ref().is_some_and(|text| lines.iter().all(|line| text.contains(line))) {
-            return last.unwrap();
-        }
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    panic!("{what} within 30 s: {}", last.unwrap_or_default());
+    let page = || http(port, path).unwrap_or_default();
+    wait_for_text(what, page, |text| {
+        !text.is_empty() && lines.iter().all(|line| text.contains(line))
+    })
 }
 
 fn http(port: u16, path: &str) -> Option<String> {

@@ -5,6 +5,7 @@ use serde_json::Value;
 
 use super::harness::{Api, ROOT};
 use crate::docs::markdown::{self, Block};
+use crate::wait::timeout_flag;
 
 /// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has
 /// no kind or no name.
@@ -21,7 +22,10 @@ fn objects(block: &Block) -> Vec<Value> {
 fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
     let api = Api::up();
     api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);
-    api.ok(&["wait", "--for=condition=Established", "--timeout=30s", "crd", "--all"], None);
+    api.ok(
+        &["wait", "--for=condition=Established", &timeout_flag("timeout"), "crd", "--all"],
+        None,
+    );
     let (mut checked, mut rejected) = (0, Vec::new());
     for block in markdown::blocks().iter().filter(|block| block.language == "yaml") {
         for object in objects(block) {

@@ -7,6 +7,7 @@ use std::process::{Command, Output, Stdio};
 use serde_json::{Value, json};
 
 use super::harness::{Api, BOOT_ENDPOINT, Running, cluster, self_hosted};
+use crate::wait::{wait_for, wait_for_text};
 
 /// A namespace that only this module uses.
 const NAMESPACE: &str = "cli";
@@ -124,12 +125,9 @@ fn a_blocked_cluster_is_explained(admin: &User) {
     controller.arg(&admin.kubeconfig).env("RUST_LOG", "warn").env_remove("KUBECONFIG");
     let _controller = Running(controller.spawn().unwrap());
     let is_blocked = |(code, out, _): &Outcome| *code == 3 && out.contains("CaSecretUnusable");
-    let last = (0..150).map(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(200));
-        admin.run(&["status"])
-    });
-    let mut last = last.skip_while(|status| !is_blocked(status));
-    let (_, out, _) = last.next().expect("the blocking reason is shown within 30 s");
+    let status = || admin.run(&["status"]);
+    let (_, out, _) =
+        wait_for("the blocking reason", || status().1, || Some(status()).filter(is_blocked));
     assert!(
         out.contains("Secret etcd-ca")
             && out.contains("CaSecretUnusable in docs/runbooks/reasons.md"),
@@ -231,17 +229,9 @@ fn backup_waits_for_completion(admin: &User) {
 /// Runs kubectl until its output is accepted, and returns that output.
 #[track_caller]
 fn until(admin: &User, args: &[&str], is_wanted: impl Fn(&str) -> bool) -> String {
-    let mut last = String::new();
-    for _ in 0..300 {
-        last =
-            String::from_utf8(admin.api.kubectl(&[args, &["-n", NAMESPACE]].concat(), None).stdout)
-                .unwrap();
-        if is_wanted(&last) {
-            return last;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(100));
-    }
-    panic!("{args:?} did not print the expected output within 30 s: {last}");
+    let args = [args, &["-n", NAMESPACE]].concat();
+    let output = || String::from_utf8(admin.api.kubectl(&args, None).stdout).unwrap();
+    wait_for_text(&format!("the output of {args:?}"), output, is_wanted)
 }
 
 fn move_leader_and_defrag_annotate_and_wait(admin: &User) {
@@ -324,7 +314,10 @@ fn restore_waits_until_the_restored_data_drops_its_object(admin: &User) {
         &["nothing was changed", in_progress, "get etcdrestores"],
     );
     admin.set_status(&["etcd", "c"], &json!({"restore": null}));
-    let command = admin.command(&["restore", "now", "--may-lose-writes"]).spawn().unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let progress = || std::fs::read_to_string(&log).unwrap();
+    let mut command = admin.command(&["restore", "now", "--may-lose-writes"]);
+    let command = command.stderr(log.reopen().unwrap()).spawn().unwrap();
     let name = until(
         admin,
         &["get", "etcdrestores", "-o", "jsonpath={.items[0].metadata.name}"],
@@ -340,17 +333,15 @@ fn restore_waits_until_the_restored_data_drops_its_object(admin: &User) {
         &["etcdrestore", &name],
         &json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}),
     );
-    std::thread::sleep(std::time::Duration::from_secs(2));
+    wait_for_text("the progress", progress, |text| {
+        text.contains("Restoring: the data is replaced")
+    });
     let id = etcd_operator_controller::restore_id(&serde_json::from_str(&object).unwrap());
     admin.set_status(&["etcd", "c"], &json!({"restored": [id]}));
     admin.api.ok(&["delete", "etcdrestore", &name, "-n", NAMESPACE], None);
-    let (code, out, error) = outcome(command.wait_with_output().unwrap());
-    assert!(
-        code == 0
-            && error.contains("Restoring: the data is replaced")
-            && error.contains("c is restored"),
-        "{code}: {out}{error}"
-    );
+    let (code, out, _) = outcome(command.wait_with_output().unwrap());
+    let error = progress();
+    assert!(code == 0 && error.contains("c is restored"), "{code}: {out}{error}");
 }
 
 fn the_support_bundle_contains_no_secrets(admin: &User) {
@@ -428,10 +419,7 @@ fn missing_permissions_are_reported(admin: &User) {
         None,
     );
     // RBAC changes take a moment to apply.
-    let may = (0..150).any(|_| {
-        std::thread::sleep(std::time::Duration::from_millis(100));
-        jane.run(&["status"]).0 == 0
-    });
-    assert!(may, "{:?}", jane.run(&["status"]));
+    let status = || jane.run(&["status"]);
+    wait_for("the role to apply", || status().2, || (status().0 == 0).then_some(()));
     jane.expect(&["backups"], 0, &["now"]);
 }

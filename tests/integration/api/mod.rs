@@ -15,6 +15,8 @@ mod restore_schema;
 
 use harness::{Api, ROOT};
 
+use crate::wait::timeout_flag;
+
 #[test]
 #[ignore = "needs etcd and Kubernetes"]
 fn the_api_server_enforces_schemas_rbac_and_admission_policies() {
@@ -22,7 +24,7 @@ fn the_api_server_enforces_schemas_rbac_and_admission_policies() {
     api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);
     for kind in ["etcdbackups", "etcdclusters", "etcdmembers", "etcdrestores"] {
         let crd = &format!("crd/{kind}.etcd.database.coreos.com");
-        api.ok(&["wait", "--for=condition=Established", "--timeout=30s", crd], None);
+        api.ok(&["wait", "--for=condition=Established", &timeout_flag("timeout"), crd], None);
         // A non-structural schema is still served, but without validation. Only a condition shows
         // it.
         let text = api.ok(&["get", crd, "-o", "json"], None);

@@ -5,6 +5,7 @@ use std::io::Write as _;
 use serde_json::{Value, json};
 
 use super::harness::Api;
+use crate::wait::until;
 
 /// Verb, resource, and whether the agent may do it in `kube-system`.
 const AGENT: &[(&str, &str, bool)] = &[
@@ -96,7 +97,7 @@ pub fn agents_write_only_their_own_nodes_status(api: &Api) {
     let write = |token: &str, node: &str, fields| write_status(api, token, node, fields);
     let nonce_status = |nonce: &str| json!({"status": {"observedNonce": nonce}});
     // A policy takes effect a moment after it was created.
-    until("the agents' policy is in force", &|| !write(&unbound_token, "cp1", nonce_status("n")).0);
+    until("the agents' policy is in force", || !write(&unbound_token, "cp1", nonce_status("n")).0);
     let (accepted, error) = write(&cp1_token, "cp1", nonce_status("n"));
     assert!(accepted, "its own node: {error}");
     let (accepted, error) = write(&cp1_token, "cp2", nonce_status("n"));
@@ -124,7 +125,7 @@ pub fn agents_write_only_their_own_nodes_status(api: &Api) {
     api.ok(&[&admin[..], &[&nonce_status("n").to_string()]].concat(), None);
     // Negative control: only the policy rejects the write.
     api.ok(&["delete", "validatingadmissionpolicybinding", "etcd-operator-agents"], None);
-    until("the write succeeds without the policy binding", &|| {
+    until("the write succeeds without the policy binding", || {
         write(&cp1_token, "cp2", nonce_status("m")).0
     });
 }
@@ -149,16 +150,6 @@ fn write_status(api: &Api, token: &str, node: &str, fields: Value) -> (bool, Str
     ];
     let out = api.as_token(token, &apply);
     (out.status.success(), String::from_utf8_lossy(&out.stderr).into_owned())
-}
-
-fn until(what: &str, condition: &dyn Fn() -> bool) {
-    for _ in 0..150 {
-        if condition() {
-            return;
-        }
-        std::thread::sleep(std::time::Duration::from_millis(200));
-    }
-    panic!("{what} within 30 s");
 }
 
 fn member(node: &str) -> Value {

@@ -21,6 +21,8 @@ use object_store::{Certificate, ClientOptions, ObjectStore, ObjectStoreExt as _}
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
+use crate::wait::PATIENCE;
+
 /// Defines each of these tests once for each kind of store.
 macro_rules! with_each_store {
     ($($test:ident),+ $(,)?) => {
@@ -236,7 +238,7 @@ async fn a_self_signed_store_is_trusted_for_its_own_name_while_its_certificate_i
         let Ok(taken) = taken else { continue };
         let file =
             Bucket { path: format!("{}/{}", bucket.path, taken.name.data()), ..bucket.clone() };
-        let (_, url) = file.signed(Duration::from_secs(60)).await.unwrap();
+        let (_, url) = file.signed(PATIENCE).await.unwrap();
         verify(
             fetch(&url, bucket.ca.as_deref(), bucket.address).await.unwrap(),
             &mut tokio::io::sink(),
@@ -512,9 +514,7 @@ async fn a_signed_url_grants_temporary_access_to_one_backup(protocol: Protocol) 
 }
 
 async fn google_signs_for_its_own_host(bucket: &Bucket) {
-    let signed = async |bucket: Bucket| {
-        bucket.signed(Duration::from_secs(60)).await.unwrap_err().to_string()
-    };
+    let signed = async |bucket: Bucket| bucket.signed(PATIENCE).await.unwrap_err().to_string();
     let why = signed(bucket.clone()).await;
     assert!(why.starts_with("gcs.endpoint") && why.contains("copy the backup"), "{why}");
     let google = Bucket { endpoint: String::new(), ca: None, ..bucket.clone() };
@@ -522,8 +522,7 @@ async fn google_signs_for_its_own_host(bucket: &Bucket) {
     let why = signed(Bucket { provider: token, ..google.clone() }).await;
     assert!(why.contains("credentials.json"), "{why}");
     let ((_, signer), path) = google.objects().unwrap();
-    let url =
-        signer.signed_url(reqwest::Method::GET, &path, Duration::from_secs(60)).await.unwrap();
+    let url = signer.signed_url(reqwest::Method::GET, &path, PATIENCE).await.unwrap();
     assert_eq!(url.host_str(), Some("storage.googleapis.com"));
     assert!(url.query().unwrap().contains("X-Goog-Signature="), "{url}");
 }

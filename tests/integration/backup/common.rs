@@ -34,7 +34,11 @@ pub struct FakeEtcd {
 impl FakeEtcd {
     pub fn new(bytes: usize) -> Self {
         // The data is only partly compressible.
-        let db: Vec<u8> = (0..bytes).map(|n| (n / 4096 * n % 251) as u8).collect();
+        Self::with((0..bytes).map(|n| (n / 4096 * n % 251) as u8).collect())
+    }
+
+    fn with(db: Vec<u8>) -> Self {
+        let bytes = db.len();
         let status = MemberStatus {
             cluster_id: ClusterId(0xc1),
             member_id: MemberId(0xa1),
@@ -63,13 +67,7 @@ impl FakeEtcd {
 
     /// A member whose database is incompressible.
     pub fn random(bytes: usize) -> Self {
-        let mut etcd = Self::new(bytes);
-        let mut state = 1_u64;
-        for byte in &mut etcd.db {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            *byte = (state >> 56) as u8;
-        }
-        etcd
+        Self::with(incompressible(bytes))
     }
 
     /// The number of snapshots that were requested.
@@ -194,4 +192,18 @@ pub fn backup_name(second: i64, id: &str) -> Name {
 
 pub fn run_ids(listing: &Listing) -> Vec<&str> {
     listing.backups.iter().map(|backup| backup.name.id.as_str()).collect()
+}
+
+/// Pseudorandom bytes that are the same in every run.
+pub fn incompressible(bytes: usize) -> Vec<u8> {
+    let (mut data, mut state) = (Vec::with_capacity(bytes + 8), 1_u64);
+    while data.len() < bytes {
+        // This is xorshift64.
+        state ^= state << 13;
+        state ^= state >> 7;
+        state ^= state << 17;
+        data.extend_from_slice(&state.to_le_bytes());
+    }
+    data.truncate(bytes);
+    data
 }

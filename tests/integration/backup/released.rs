@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use crate::keeper::common::etcd_bin;
 use crate::ports;
+use crate::wait::timeout_flag;
 
 #[test]
 #[ignore = "needs etcd"]
@@ -47,8 +48,8 @@ fn a_backup_of_the_release_restores_into_an_etcd_that_serves_its_data() {
     let get = [
         "--endpoints",
         &client,
-        "--dial-timeout=60s",
-        "--command-timeout=60s",
+        &timeout_flag("dial-timeout"),
+        &timeout_flag("command-timeout"),
         "get",
         "greeting",
         "--print-value-only",

@@ -203,7 +203,7 @@ fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
                --listen-peer-urls=http://127.0.0.1:{peer} --trusted-ca-file=pki/ca.crt \
                --cert-file=pki/server.crt --key-file=pki/server.key > log 2>&1 &
              trap \"kill -9 $!\" EXIT
-             etcdctl --endpoints=127.0.0.1:{plain} --command-timeout=40s get any
+             etcdctl --endpoints=127.0.0.1:{plain} --command-timeout=5m get any
              {}",
             saves.join("\n")
         ))

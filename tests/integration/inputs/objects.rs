@@ -1,11 +1,11 @@
 //! Objects in a real API server, read by the controller and the plugin.
 
 use std::process::{Child, Command};
-use std::time::Duration;
 
 use serde_json::{Value, json};
 
 use crate::install::harness::{Cluster, ROOT};
+use crate::wait::wait_for_text;
 
 struct Controller(Child);
 
@@ -31,7 +31,7 @@ fn with_crds() -> Cluster {
     cluster
         .run(&format!(
             "kubectl apply -k {ROOT}/crds; kubectl wait --for=condition=Established \
-             --timeout=120s crd --all"
+             --timeout=5m crd --all"
         ))
         .ok();
     cluster
@@ -64,15 +64,9 @@ fn create(cluster: &Cluster, flags: &str, object: &str) -> crate::install::harne
 
 #[track_caller]
 fn wait_for_reason(cluster: &Cluster, object: &str, reason: &str) {
-    let mut seen = String::new();
-    for _ in 0..240 {
-        seen = cluster.run(&format!("kubectl get {object} -o jsonpath='{{.status.reason}}'")).ok();
-        if seen == reason {
-            return;
-        }
-        std::thread::sleep(Duration::from_millis(500));
-    }
-    panic!("{object} has the reason {seen:?}, not {reason:?}");
+    let read =
+        || cluster.run(&format!("kubectl get {object} -o jsonpath='{{.status.reason}}'")).ok();
+    wait_for_text(&format!("{object} to have the reason {reason:?}"), read, |seen| seen == reason);
 }
 
 #[test]

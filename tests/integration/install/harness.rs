@@ -51,13 +51,12 @@ impl Shell {
     /// Runs a line of bash, with the programs under test on the PATH.
     pub fn run(&self, line: &str) -> Run {
         let operator = Path::new(env!("CARGO_BIN_EXE_etcd-operator")).parent().unwrap().display();
-        let kubernetes = std::env::var("KUBE_BIN")
-            .expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
+        let kubernetes = std::env::var("KUBE_BIN").map(|dir| dir + ":").unwrap_or_default();
         let helm = format!("helm() {{ \"$({ROOT}/tests/tools.sh helm)/helm\" \"$@\"; }}");
         let output = Command::new("bash")
             .args(["-euo", "pipefail", "-c", &format!("{helm}; {line}")])
             .current_dir(self.0.path())
-            .env("PATH", format!("{operator}:{kubernetes}:{}", std::env::var("PATH").unwrap()))
+            .env("PATH", format!("{operator}:{kubernetes}{}", std::env::var("PATH").unwrap()))
             .env("KUBECONFIG", self.path("api/admin.kubeconfig"))
             .env("KUBECACHEDIR", self.path("cache"))
             .env_remove("KUBERNETES_SERVICE_HOST")

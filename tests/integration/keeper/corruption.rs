@@ -13,10 +13,10 @@ use rustix::process::Signal;
 use tokio::runtime::Runtime;
 
 use super::common::{self, Bed, Node, etcd_bin, other_etcd, wait_for};
+use crate::wait::PATIENCE;
 
 /// The member ID of an alarm for which etcd cannot name a member.
 const UNNAMED: MemberId = MemberId(0);
-const LIMIT: Duration = Duration::from_secs(5);
 /// A value that occurs nowhere else in a database.
 const VALUE: &str = "when no bit has flipped, this value is the one that was put";
 
@@ -156,7 +156,7 @@ fn a_database_that_is_older_than_the_log_is_distinguished_from_other_exits() {
         let client =
             EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await.unwrap();
         for n in 0..300 {
-            client.put(&format!("key-{n}"), b"x".to_vec(), LIMIT).await.unwrap();
+            client.put(&format!("key-{n}"), b"x".to_vec(), PATIENCE).await.unwrap();
         }
     });
     node.power_off();
@@ -187,7 +187,7 @@ fn raises_the_alarm_and_accepts_the_controllers_calls(etcd: &Path) {
     // The leader compares the hashes of a compaction within a minute.
     bed.etcdctl(&nodes[0].client(), &["compact", &revision.to_string()]);
     let bad = MemberId(u64::from_str_radix(&nodes[1].member_id(), 16).unwrap());
-    let status = |n: usize| runtime.block_on(clients[n].status(LIMIT)).unwrap();
+    let status = |n: usize| runtime.block_on(clients[n].status(PATIENCE)).unwrap();
     let context = || {
         let log = nodes[0].log();
         let hash_lines: Vec<&str> = log
@@ -200,10 +200,10 @@ fn raises_the_alarm_and_accepts_the_controllers_calls(etcd: &Path) {
     let reports_alarm =
         |n: usize| [vec![bad], vec![UNNAMED]].contains(&status(n).corrupt_members());
     let is_raised = || reports_alarm(0).then_some(());
-    common::wait_up_to(Duration::from_secs(120), "etcd's alarm", context, is_raised);
+    common::wait_for("etcd's alarm", context, is_raised);
 
     let refused =
-        runtime.block_on(clients[0].put("key", b"x".to_vec(), LIMIT)).unwrap_err().to_string();
+        runtime.block_on(clients[0].put("key", b"x".to_vec(), PATIENCE)).unwrap_err().to_string();
     assert!(refused.contains("etcdserver: corrupt cluster"), "{refused}");
     assert!((0..3).all(reports_alarm));
     let alarmed = status(0).corrupt_members()[0];
@@ -228,12 +228,7 @@ fn corrupt_second_member(bed: &Bed, nodes: &[Node], runtime: &Runtime, clients: 
         let (right, wrong) = (hash(0)?, hash(1)?);
         (right.revision == wrong.revision && right.hash != wrong.hash).then_some(())
     };
-    common::wait_up_to(
-        Duration::from_secs(120),
-        "hashes that differ",
-        || nodes[1].log(),
-        is_different,
-    );
+    common::wait_for("hashes that differ", || nodes[1].log(), is_different);
 }
 
 /// Compares the hashes, removes the corrupt member `bad`, and disarms the alarm.
@@ -243,8 +238,8 @@ async fn remove_and_disarm(
     bad: MemberId,
     alarmed: MemberId,
 ) {
-    assert!(clients[0].get("key", LIMIT).await.unwrap().1.is_some());
-    let list = clients[0].member_list(LIMIT).await.unwrap();
+    assert!(clients[0].get("key", PATIENCE).await.unwrap().1.is_some());
+    let list = clients[0].member_list(PATIENCE).await.unwrap();
     assert_eq!(list.members.len(), 3);
     let mut hashes = Vec::new();
     for client in clients {
@@ -254,7 +249,7 @@ async fn remove_and_disarm(
     assert_eq!(hashes[0].compact_revision, hashes[1].compact_revision);
     // Simulate that the corrupt member is the leader.
     clients[0].move_leader(bad).await.unwrap();
-    let successor = clients[0].status(LIMIT).await.unwrap().member_id;
+    let successor = clients[0].status(PATIENCE).await.unwrap().member_id;
     loop {
         // The other members learn of the new leader a moment later.
         if clients[1].move_leader(successor).await.is_ok() {
@@ -262,14 +257,14 @@ async fn remove_and_disarm(
         }
     }
     clients[0].member_remove(bad).await.unwrap();
-    let still = clients[0].put("key", b"x".to_vec(), LIMIT).await.unwrap_err().to_string();
+    let still = clients[0].put("key", b"x".to_vec(), PATIENCE).await.unwrap_err().to_string();
     assert!(
         still.contains("etcdserver: corrupt cluster"),
         "the alarm outlives its member: {still}"
     );
     clients[0].disarm_corrupt(alarmed).await.unwrap();
-    clients[0].put("key", b"x".to_vec(), LIMIT).await.unwrap();
-    assert!(clients[2].status(LIMIT).await.unwrap().corrupt_members().is_empty());
+    clients[0].put("key", b"x".to_vec(), PATIENCE).await.unwrap();
+    assert!(clients[2].status(PATIENCE).await.unwrap().corrupt_members().is_empty());
     // Disarming twice is not an error.
     clients[0].disarm_corrupt(alarmed).await.unwrap();
 }

@@ -7,6 +7,9 @@ use etcd_operator_types::KeeperPhase;
 
 use super::common::{self, Bed, is_etcd};
 
+/// What etcd logs last, unless it is killed.
+const GRACEFUL_EXIT: &str = "closed etcd server";
+
 fn drain(id: &str) -> Option<OneShot> {
     Some(OneShot { id: id.into() })
 }
@@ -22,11 +25,8 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
-    let removed = Instant::now();
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
-    let took = removed.elapsed();
-    eprintln!("gone {took:?} after the removal");
-    assert!(took < Duration::from_secs(3), "{took:?}");
+    assert!(!node.log().contains(GRACEFUL_EXIT), "etcd finished its drain: {}", node.log());
     assert!(!is_etcd(etcd, &node.paths.data));
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
     assert!(

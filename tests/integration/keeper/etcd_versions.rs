@@ -1,13 +1,13 @@
 //! Rolling upgrades and downgrades between etcd's minor versions.
 
 use std::path::Path;
-use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal;
 use etcd_operator_types::KeeperPhase;
 
 use super::common::{Bed, Node, etcd_bin, other_etcd, wait_for};
+use crate::wait::PATIENCE;
 
 /// Restarts the pod with another image.
 fn restart_with(node: &mut Node, etcd: &Path) {
@@ -40,10 +40,7 @@ fn put_many(node: &Node, count: u32) {
             }
             let client = client.clone();
             tasks.spawn(async move {
-                client
-                    .put(&format!("many-{n}"), b"x".to_vec(), Duration::from_secs(30))
-                    .await
-                    .unwrap()
+                client.put(&format!("many-{n}"), b"x".to_vec(), PATIENCE).await.unwrap()
             });
         }
         while let Some(done) = tasks.join_next().await {
@@ -78,7 +75,7 @@ fn storage_versions(nodes: &[Node]) -> Vec<String> {
 }
 
 fn status(node: &Node) -> etcd_operator_etcd::client::MemberStatus {
-    client(node, async |client| client.status(Duration::from_secs(5)).await.unwrap())
+    client(node, async |client| client.status(PATIENCE).await.unwrap())
 }
 
 fn client<T>(node: &Node, act: impl AsyncFnOnce(EtcdClient) -> T) -> T {

@@ -11,6 +11,7 @@ use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
 use super::common::{self, Bed, Node, Plain, is_etcd, kill, port, wait_for};
+use crate::wait::PATIENCE;
 
 #[test]
 #[ignore = "needs etcd"]
@@ -129,12 +130,7 @@ fn assert_own_listing_wins(bed: &Bed, node: &Node, cluster: &str) {
     let all = [bed.boot().client.clone(), node.client()];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for _ in 0..30 {
-        let answer = runtime.block_on(member_list(
-            &node.paths.pki(),
-            &all,
-            &expected,
-            Duration::from_secs(5),
-        ));
+        let answer = runtime.block_on(member_list(&node.paths.pki(), &all, &expected, PATIENCE));
         assert!(
             matches!(&answer, Ok(list) if list.members.iter().any(|m| m.id == own)),
             "{answer:?}"

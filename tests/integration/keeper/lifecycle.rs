@@ -1,13 +1,12 @@
 //! A member's lifecycle under the keeper, with real etcd: bootstrap or join, restarts, and removal.
 
-use std::time::Duration;
-
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::peer;
 use etcd_operator_node::contract::{OneShot, Run};
 use etcd_operator_types::{ClusterId, KeeperPhase};
 
 use super::common::{self, Bed};
+use crate::wait::PATIENCE;
 
 #[test]
 #[ignore = "needs etcd"]
@@ -43,7 +42,7 @@ fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let voter = EtcdClient::new(&boot, &tls).await.unwrap();
-        let revision = voter.status(Duration::from_secs(5)).await.unwrap().revision;
+        let revision = voter.status(PATIENCE).await.unwrap().revision;
         let wanted = voter.hash_kv(revision).await.unwrap();
         let url = &node.order.etcd.peer_url;
         // The learner may lag for a moment.

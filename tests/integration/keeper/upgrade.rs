@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use etcd_operator_node::binary::sha256;
 use etcd_operator_node::contract::{Run, State, UpgradeStep};
@@ -203,33 +203,31 @@ fn a_self_check_times_out_and_does_not_delay_a_restart_of_etcd() {
     let mut node = bed.bootstrapped("cp1");
     assert!(node.stop_keeper().success());
     install(&mut node);
-    node.set_env("KEEPER_SELF_CHECK_MS", "4000");
+    // If the restart waited for this self-check, the test would time out.
+    node.set_env("KEEPER_SELF_CHECK_MS", "3600000");
     node.start_keeper();
     node.wait_ready();
     let (etcd, old) = (
         node.etcd_pid(),
         node.wait_state("its binary", |s| s.keeper_binary.is_some()).keeper_binary.unwrap(),
     );
-    let slow = stage_script(&node, "exec sleep 60", "exit 1");
+    let slow = stage_script(&node, "exec sleep 3600", "exit 1");
     request(&mut node, &slow);
     wait_for(
         "the self-check",
         || node.log(),
         || node.log().contains("running the new keeper's self-check").then_some(()),
     );
-    let killed = Instant::now();
     kill(etcd, Signal::KILL);
-    let state = node.wait_state("another etcd", |s| {
+    node.wait_state("another etcd", |s| {
         s.phase == KeeperPhase::Running && s.etcd_pid.is_some_and(|pid| pid != etcd)
     });
-    // The delay after an unexpected exit is 1 s.
-    assert!(
-        killed.elapsed() < Duration::from_millis(3_500),
-        "{:?}\n{}",
-        killed.elapsed(),
-        node.log()
-    );
-    let etcd = state.etcd_pid.unwrap();
+
+    node.power_off();
+    node.set_env("KEEPER_SELF_CHECK_MS", "4000");
+    node.start_keeper();
+    node.wait_ready();
+    let etcd = node.etcd_pid();
     // A timeout does not count as a failure of the binary.
     wait_for(
         "the timeout",

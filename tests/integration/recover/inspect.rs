@@ -5,9 +5,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+
+use crate::wait::until;
 
 const NODES: [&str; 3] = ["cp1", "cp2", "cp3"];
 
@@ -76,14 +77,6 @@ fn etcdctl(endpoint: &str, args: &[&str]) -> Option<String> {
         .output()
         .unwrap();
     out.status.success().then(|| String::from_utf8(out.stdout).unwrap())
-}
-
-fn until(what: &str, condition: impl Fn() -> bool) {
-    let started = Instant::now();
-    while !condition() {
-        assert!(started.elapsed() < Duration::from_secs(60), "not within 60 s: {what}");
-        std::thread::sleep(Duration::from_millis(100));
-    }
 }
 
 fn recover(args: &[&str]) -> (bool, String) {

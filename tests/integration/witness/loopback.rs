@@ -9,6 +9,7 @@ use etcd_operator_witness::{Invariant, Options, Running, Verdict, Witness, sleep
 use rustix::process::Signal;
 
 use crate::keeper::common::kill;
+use crate::wait::eventually;
 
 /// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
@@ -60,6 +61,12 @@ async fn sleep_seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
+/// Waits until the writes of about four seconds are acknowledged.
+async fn more_writes(loopback: &Loopback) {
+    let wanted = journal_lines(loopback) + 200;
+    eventually("acknowledged writes", || async { journal_lines(loopback) >= wanted }).await;
+}
+
 fn journal_lines(loopback: &Loopback) -> usize {
     std::fs::read_to_string(loopback.path("out/journal.log")).unwrap().lines().count()
 }
@@ -95,7 +102,7 @@ async fn an_undisturbed_run_is_clean_and_covers_every_type() {
 async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
-    sleep_seconds(3).await;
+    more_writes(&loopback).await;
     loopback.signal("etcd", Signal::STOP);
     // On a busy machine, the API server keeps acknowledging committed writes for a while.
     loop {
@@ -106,7 +113,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
         }
     }
     loopback.signal("etcd", Signal::CONT);
-    sleep_seconds(3).await;
+    more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.writes.longest_gap_ms > 2_500.0, "{verdict}");
     assert!(verdict.writes.max_ms > 2_500.0, "latency counts from the due time: {verdict}");
@@ -119,7 +126,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness().await;
-    sleep_seconds(4).await;
+    more_writes(&loopback).await;
     // Simulates a disk that loses acknowledged writes: both processes die and restart on older
     // data.
     let data = loopback.path("data");
@@ -128,13 +135,13 @@ async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let copied = Command::new("cp").arg("-a").arg(&data).arg(&old).status().unwrap();
     loopback.signal("etcd", Signal::CONT);
     assert!(copied.success());
-    sleep_seconds(4).await;
+    more_writes(&loopback).await;
     loopback.signal("etcd", Signal::KILL);
     loopback.signal("kube-apiserver", Signal::KILL);
     std::fs::rename(&data, loopback.path("new")).unwrap();
     std::fs::rename(&old, &data).unwrap();
     loopback.script("again");
-    sleep_seconds(4).await;
+    more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.broke(Invariant::FailedWrite), "{verdict}");
     assert!(verdict.broke(Invariant::I3), "{verdict}");

@@ -29,11 +29,12 @@ fn a_program_that_cannot_be_run_is_a_usage_error() {
 async fn the_program_gets_only_the_verb_and_its_failure_is_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (file, calls) = (dir.path().join("boot.sh"), dir.path().join("calls"));
-    std::fs::write(
-        &file,
-        format!("#!/bin/sh\necho \"$#:$1\" >>{}\ntest \"$1\" != kill\n", calls.display()),
-    )
-    .unwrap();
+    let script = format!("#!/bin/sh\necho \"$#:$1\" >>{}\ntest \"$1\" != kill\n", calls.display());
+    // A shell writes the file. If this process had it open for writing while another test forked,
+    // it could not be executed.
+    let mut write = std::process::Command::new("sh");
+    write.args(["-c", r#"printf %s "$0" > "$1""#, &script]).arg(&file);
+    assert!(write.status().unwrap().success());
     set_mode(&file);
     let program = Program::at(&file, Arc::new(Screen::new())).unwrap();
     program.call(Verb::Drain).await.unwrap();

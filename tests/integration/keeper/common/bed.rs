@@ -12,7 +12,7 @@ use super::binaries::etcd_bin;
 use super::node::Node;
 use super::pki;
 use super::plain::Plain;
-use super::wait::{PATIENCE, wait_for};
+use crate::wait::{PATIENCE, wait_for};
 
 /// A test cluster: its CA, its boot etcd, and a directory for its nodes.
 pub struct Bed {
@@ -49,7 +49,8 @@ impl Bed {
     pub fn etcdctl(&self, endpoint: &str, args: &[&str]) -> serde_json::Value {
         let start = Instant::now();
         loop {
-            match self.try_etcdctl(endpoint, args) {
+            // A slow `member add` may still be applied, and then every retry of it fails.
+            match self.run_etcdctl(endpoint, args, Duration::from_secs(60)) {
                 Ok(value) => return value,
                 Err(why) => assert!(start.elapsed() < PATIENCE, "etcdctl {args:?}: {why}"),
             }
@@ -57,7 +58,17 @@ impl Bed {
         }
     }
 
+    /// Runs etcdctl once with a short timeout, for a call that is polled or expected to fail.
     pub fn try_etcdctl(&self, endpoint: &str, args: &[&str]) -> Result<serde_json::Value, String> {
+        self.run_etcdctl(endpoint, args, Duration::from_secs(3))
+    }
+
+    fn run_etcdctl(
+        &self,
+        endpoint: &str,
+        args: &[&str],
+        timeout: Duration,
+    ) -> Result<serde_json::Value, String> {
         let pki = self.tmp.path().join("ctl-pki");
         if !pki.exists() {
             self.ca.write(&pki, &[]);
@@ -68,7 +79,7 @@ impl Bed {
                 endpoint,
                 "-w",
                 "json",
-                "--command-timeout=3s",
+                &format!("--command-timeout={}s", timeout.as_secs()),
                 "--dial-timeout=2s",
             ])
             .arg("--cacert")

@@ -6,11 +6,11 @@ mod host;
 mod node;
 pub mod pki;
 mod plain;
-mod wait;
 
 pub use bed::Bed;
 pub use binaries::{etcd_bin, keeper_bin, other_etcd};
 pub use host::{copy_dir, is_etcd, kill, port};
 pub use node::Node;
 pub use plain::{Plain, plain_flags};
-pub use wait::{PATIENCE, wait_for, wait_up_to};
+
+pub use crate::wait::{PATIENCE, wait_for};

@@ -16,7 +16,7 @@ use rustix::process::Signal;
 use super::bed::Bed;
 use super::binaries::{etcd_bin, keeper_bin};
 use super::host::{children, is_etcd, kill, port};
-use super::wait::{PATIENCE, wait_for};
+use crate::wait::{PATIENCE, wait_for};
 
 /// A node with a keeper.
 pub struct Node {
@@ -193,7 +193,7 @@ impl Node {
     /// The HTTP status of a probe.
     pub fn probe(&self, path: &str) -> Option<u16> {
         let mut stream = TcpStream::connect(("127.0.0.1", self.probe_port)).ok()?;
-        stream.set_read_timeout(Some(Duration::from_secs(2))).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;

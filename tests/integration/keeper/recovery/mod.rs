@@ -8,7 +8,6 @@ mod survivor;
 
 use std::fs;
 use std::path::Path;
-use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::wal::{self, LogPosition};
@@ -17,6 +16,7 @@ use etcd_operator_node::contract::{FORMAT, Recovery, RecoveryStep, Source, State
 use etcd_operator_node::{clock, files};
 
 use crate::keeper::common::{Bed, Node};
+use crate::wait::PATIENCE;
 
 pub fn recovery(id: &str, from: Source) -> Recovery {
     Recovery {
@@ -63,7 +63,7 @@ fn value(node: &Node, key: &str) -> Option<String> {
         .block_on(async {
             let client =
                 EtcdClient::new(&node.client(), &Tls::read(&node.paths.pki()).unwrap()).await?;
-            client.get(key, Duration::from_secs(20)).await
+            client.get(key, PATIENCE).await
         })
         .unwrap();
     Some(String::from_utf8(value?).unwrap())

@@ -1,7 +1,6 @@
 //! Recovery from a snapshot, and the restore of a serving cluster.
 
 use std::fs;
-use std::time::Duration;
 
 use etcd_operator_node::contract::{Recovery, RecoveryState, RecoveryStep, Source};
 use etcd_operator_node::files;
@@ -9,7 +8,7 @@ use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_types::KeeperPhase;
 
 use super::{cluster, recovery, request, revision, value, wait_for_record, wait_step};
-use crate::keeper::common::{Bed, Node, etcd_bin, wait_for, wait_up_to};
+use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 
 #[test]
 #[ignore = "needs etcd"]
@@ -164,7 +163,7 @@ fn a_full_database_accepts_writes_after_a_restore() {
     let put = |key: &str| bed.try_etcdctl(&node.client(), &["put", key, &value]);
     // This takes about 150 runs of etcdctl.
     let is_full = || put("filler").err().filter(|why| why.contains("database space exceeded"));
-    wait_up_to(Duration::from_secs(180), "the quota", || node.log(), is_full);
+    wait_for("the quota", || node.log(), is_full);
     let snapshot = node.paths.snapshot_to_recover("full");
     fs::create_dir_all(snapshot.parent().unwrap()).unwrap();
     bed.etcdctl(&node.client(), &["snapshot", "save", snapshot.to_str().unwrap()]);

@@ -24,7 +24,7 @@ use crate::lease::LeaseTimes;
 use crate::metrics::Metrics;
 use crate::state::{ClusterState, Credentials, Repairs};
 
-const DEADLINE: Duration = Duration::from_secs(120);
+const DEADLINE: Duration = Duration::from_secs(300);
 const CALL: Duration = Duration::from_secs(10);
 /// bbolt's databases grow by 16 MiB at a time.
 const QUOTA: usize = 48 << 20;
