@@ -100,19 +100,16 @@ fn query(query: &str) -> Value {
         .clone()
 }
 
-#[test]
-#[ignore = "needs a test bed"]
-fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
-    let fixture = Fixture::pivoted(3);
+pub fn prometheus_scrapes_every_member_once_its_metrics_are_exposed(fixture: &Fixture) {
     fixture.until("the members' pods have a status", LIMIT, || {
         let is_member =
             |target: &&Value| target["labels"][meta_label("app.kubernetes.io/name")] == "etcd";
-        targets(&fixture).iter().filter(is_member).count() == 3
+        targets(fixture).iter().filter(is_member).count() == 3
     });
     let dir = tempfile::tempdir().unwrap();
-    let config = json!({"scrape_configs": [job(&fixture, &pod_monitor(&fixture))]});
+    let config = json!({"scrape_configs": [job(fixture, &pod_monitor(fixture))]});
     std::fs::write(dir.path().join("prometheus.yml"), config.to_string()).unwrap();
-    let mut server = tool(&fixture, "prometheus");
+    let mut server = tool(fixture, "prometheus");
     server.args([
         "--config.file=prometheus.yml",
         "--storage.tsdb.path=data",
@@ -125,7 +122,7 @@ fn prometheus_scrapes_every_member_once_its_metrics_are_exposed() {
     assert_eq!(query("sum(up)"), "0", "the port is closed by default");
 
     fixture.patch_spec(&json!({"etcd": {"exposeMetrics": true}}));
-    wait_ready(&fixture, "kube-etcd", 3, LIMIT);
+    wait_ready(fixture, "kube-etcd", 3, LIMIT);
     fixture.until("all are scraped", LIMIT, || {
         query("sum(etcd_server_has_leader%7Betcd_cluster=%22kube-etcd%22%7D)") == "3"
     });

@@ -40,22 +40,19 @@ fn members_reconciled(fixture: &Fixture) -> Value {
         .clone()
 }
 
-#[test]
-#[ignore = "needs a test bed"]
-fn ordinary_input_takes_no_member_down() {
-    let fixture = Fixture::pivoted(3);
-    let before = etcd_pids(&fixture);
+pub fn ordinary_input_takes_no_member_down(fixture: &Fixture) {
+    let before = etcd_pids(fixture);
     let ca = std::fs::read_to_string(fixture.bed.layout.path("pki/etcd-ca.crt")).unwrap();
     let windows = json!({"stringData": {"tls.crt": ca.replace('\n', "\r\n")}}).to_string();
-    kubectl(&fixture, &["patch", "secret", "etcd-ca", "-n", NAMESPACE, "-p", &windows]);
+    kubectl(fixture, &["patch", "secret", "etcd-ca", "-n", NAMESPACE, "-p", &windows]);
 
     fixture.patch_spec(&json!({"pod": {"resources": {"limits": {"memory": "512m"}}}}));
-    wait_until_refused(&fixture, "write 512Mi");
+    wait_until_refused(fixture, "write 512Mi");
     fixture.patch_spec(
         &json!({"pod": {"resources": {"requests": {"memory": "2Gi"}, "limits": {"memory": "1Gi"}}}})
     );
-    wait_until_refused(&fixture, "2Gi is more than the limit");
-    assert_eq!(members_reconciled(&fixture)["status"], "True");
+    wait_until_refused(fixture, "2Gi is more than the limit");
+    assert_eq!(members_reconciled(fixture)["status"], "True");
 
     let manifest = fixture.bed.layout.disk(
         &fixture.bed.options().node("cp2").unwrap(),
@@ -64,20 +61,20 @@ fn ordinary_input_takes_no_member_down() {
     let copy = manifest.with_extension("yaml.backup");
     std::fs::copy(&manifest, &copy).unwrap();
     fixture.until("the duplicate manifest is reported", LIMIT, || {
-        members_reconciled(&fixture)["message"].to_string().contains("cp2: DuplicateManifest")
+        members_reconciled(fixture)["message"].to_string().contains("cp2: DuplicateManifest")
     });
     let labels = json!({"backup": "yes", "app.kubernetes.io/part-of": "platform"});
     fixture.patch_spec(&json!({"pod": {"resources": null, "labels": labels}}));
-    wait_until_refused(&fixture, "etcd-kube-etcd.yaml.backup");
-    assert_eq!(etcd_pids(&fixture), before, "nothing was restarted");
+    wait_until_refused(fixture, "etcd-kube-etcd.yaml.backup");
+    assert_eq!(etcd_pids(fixture), before, "nothing was restarted");
 
     std::fs::remove_file(copy).unwrap();
-    wait_ready(&fixture, "kube-etcd", 3, LIMIT);
+    wait_ready(fixture, "kube-etcd", 3, LIMIT);
     for node in fixture.bed.options().all() {
         let pod = format!("etcd-kube-etcd-{}", node.name);
         fixture.until("the pod has the label", LIMIT, || {
-            get(&fixture, "pod", &pod)["metadata"]["labels"]["backup"] == "yes"
+            get(fixture, "pod", &pod)["metadata"]["labels"]["backup"] == "yes"
         });
     }
-    assert_eq!(members_reconciled(&fixture)["status"], "True");
+    assert_eq!(members_reconciled(fixture)["status"], "True");
 }

@@ -64,12 +64,9 @@ fn apply_service_and_secret(fixture: &Fixture, server: &mut Server) {
     fixture.bed.apply(&json!({"apiVersion": "v1", "kind": "List", "items": items})).unwrap();
 }
 
-#[test]
-#[ignore = "needs a test bed"]
-fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
-    let fixture = Fixture::pivoted(1);
+pub fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location(fixture: &Fixture) {
     let mut server = Server::up(HOST_IP);
-    apply_service_and_secret(&fixture, &mut server);
+    apply_service_and_secret(fixture, &mut server);
     fixture
         .set("ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS", &format!("https://{HOST}:9000/bucket/etcd"));
 
@@ -89,13 +86,13 @@ fn controller_and_agent_reach_a_store_by_its_service_and_no_other_location() {
         fixture.bed.apply(&object("EtcdBackup", name, &spec)).unwrap();
     }
     fixture.until("the other location is refused", LIMIT, || {
-        status(&fixture, "etcdbackup", "elsewhere")["reason"] == "StoreDenied"
+        status(fixture, "etcdbackup", "elsewhere")["reason"] == "StoreDenied"
     });
     assert!(!server.path("data/bucket/other").exists());
     // An agent downloads the backup for the restore drill.
     fixture.until("the restore drill finishes", LIMIT, || {
-        status(&fixture, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean()
+        status(fixture, "etcdbackup", "allowed")["drill"]["succeeded"].is_boolean()
     });
-    let tested = status(&fixture, "etcdbackup", "allowed");
+    let tested = status(fixture, "etcdbackup", "allowed");
     assert_eq!(tested["drill"]["succeeded"], true, "{tested:#}");
 }

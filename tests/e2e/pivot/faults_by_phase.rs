@@ -1,4 +1,4 @@
-//! Faults at each phase of a pivot: a power cut of all nodes, or a failure of the API server or of
+//! Faults in the phases of a pivot: a power cut of all nodes, or a failure of the API server or of
 //! boot etcd. The operator pauses at a typical call of the phase, so that the fault happens there.
 
 use std::time::Duration;
@@ -62,7 +62,12 @@ fn hold(role: Role, when: When, call: &str) -> Entry {
 
 #[test]
 #[ignore = "needs a test bed"]
-fn all_nodes_lose_power_at_each_phase() {
+fn all_nodes_lose_power_with_two_voters_and_before_boot_etcd_is_removed() {
+    // The simulation cuts the power at every call. At these two, a cold start has most to decide.
+    let points = [
+        (Role::Controller, When::After, "MemberPromote"),
+        (Role::Controller, When::Before, "MemberRemove"),
+    ];
     let fixture = Fixture::with_crashing_operator();
     let nodes = fixture.bed.options().all();
     let verdict = fixture.under_witness(
@@ -77,16 +82,12 @@ fn all_nodes_lose_power_at_each_phase() {
             ];
         },
         || {
-            pivot_with(&fixture, &PHASES, |number, _, release| {
+            pivot_with(&fixture, &points, |_, _, release| {
                 fixture.bed.power_cut(&nodes).unwrap();
                 release();
                 fixture.bed.start(&nodes).unwrap();
                 let took = fixture.bed.wait_api().unwrap();
                 println!("/readyz {:.1} s after the power was back", took.as_secs_f32());
-                // The controller calls MoveLeader only if boot etcd is the leader.
-                if PHASES.get(number + 1).is_some_and(|(_, _, call)| *call == "MoveLeader") {
-                    fixture.make_boot_leader();
-                }
             });
         },
     );
@@ -162,12 +163,8 @@ fn boot_dies_around_each_join() {
 fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
     let fixture = Fixture::with_crashing_operator();
     let before = |call| (Role::Controller, When::Before, call);
-    let points = [
-        before("MemberAdd"),
-        before("MemberPromote"),
-        before("MoveLeader"),
-        before("MemberRemove"),
-    ];
+    // The simulation runs two leading controllers through all calls.
+    let points = [before("MemberAdd"), before("MemberRemove")];
     let holder = || {
         let lease = [
             "get",

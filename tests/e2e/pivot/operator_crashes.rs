@@ -1,5 +1,5 @@
-//! The controller and the agents crash repeatedly, before and after their calls, during a pivot and
-//! in later operations.
+//! The controller and the agents crash during a pivot and in later operations. The simulation
+//! crashes them at every call, so two crashes in each operation suffice to test the real restart.
 
 use std::time::Duration;
 
@@ -10,63 +10,12 @@ use etcd_operator_witness::{Invariant, Verdict};
 
 const LIMIT: Duration = Duration::from_secs(400);
 
-/// A call is listed twice where the second one differs, for example in its member or field.
-const CONTROLLER: [&str; 18] = [
-    "PUT leases/",
-    "POST etcdmembers",
-    "GET secrets/",
-    "PUT etcdmembers/",
-    "PUT etcdclusters/kube-etcd/status",
-    "Status",
-    "MemberAdd",
-    "MemberAdd",
-    "PUT etcdmembers/",
-    "MemberPromote",
-    "MemberPromote",
-    "PATCH configmaps/",
-    "MemberList",
-    "WriteAndRead",
-    "HashKV",
-    "MoveLeader",
-    "Watch",
-    "MemberRemove",
-];
-const AGENT: [&str; 6] = [
-    "PATCH etcdmembers/",
-    "Snapshot",
-    "WATCH etcdmembers",
-    "signal TERM",
-    "MemberList",
-    "signal KILL",
-];
-
-/// The calls that add and remove members after a pivot.
-const MEMBERSHIP_CALLS: [&str; 5] = [
-    "PUT etcdclusters/kube-etcd/status",
-    "PUT etcdmembers/",
-    "MemberRemove",
-    "MemberAdd",
-    "MemberPromote",
-];
-
-/// This crash may never fire: after the earlier ones, boot etcd has often exited by itself.
-const MAY_NOT_FIRE: &str = "signal KILL";
-
-/// A crash before each of these calls, and another after it.
-fn crashes(controller: &[&str], agent: &[&str]) -> Vec<Entry> {
-    let die = |role, call: &str| {
-        [When::Before, When::After].map(|when| Entry {
-            role,
-            call: call.to_owned(),
-            when,
-            then: Then::Die,
-        })
-    };
-    let controller = controller.iter().flat_map(|call| die(Role::Controller, call));
-    controller.chain(agent.iter().flat_map(|call| die(Role::Agent, call))).collect()
+/// A crash right after this call, before the process can record its effect.
+fn crash_after(role: Role, call: &str) -> Entry {
+    Entry { role, call: call.to_owned(), when: When::After, then: Then::Die }
 }
 
-/// Runs `act` under the witness with these crashes planned. All except [`MAY_NOT_FIRE`] must fire.
+/// Runs `act` under the witness with these crashes planned. All must fire.
 fn with_crashes(
     fixture: &Fixture,
     size: Option<usize>,
@@ -92,9 +41,7 @@ fn with_crashes(
             fired.entry.role, fired.node, fired.entry.when, fired.number, fired.call
         );
     }
-    let left: Vec<Entry> =
-        faults.pending().unwrap().into_iter().filter(|e| e.call != MAY_NOT_FIRE).collect();
-    assert_eq!(left, [], "these crashes did not fire");
+    assert_eq!(faults.pending().unwrap(), [], "these crashes did not fire");
     verdict
 }
 
@@ -102,20 +49,20 @@ fn with_crashes(
 #[ignore = "needs a test bed"]
 fn in_a_pivot_in_scaling_and_in_a_replacement() {
     let fixture = Fixture::with_crashing_operator();
-    let planned = crashes(&CONTROLLER, &AGENT);
-    // Each crash costs a restart of the pod or a change of the Lease, about 12 s.
+    let planned =
+        [crash_after(Role::Controller, "MemberAdd"), crash_after(Role::Agent, "signal TERM")];
     let pivot = || drop(fixture.succeed(fixture.pivot_command(3).arg("--timeout=1200")));
     assert_clean(&with_crashes(&fixture, Some(3), &planned, &[], pivot));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     fixture.wait_for("Ready", LIMIT);
 
-    let planned = crashes(&MEMBERSHIP_CALLS, &["PATCH etcdmembers/"]);
+    let planned = ["MemberRemove", "MemberAdd"].map(|call| crash_after(Role::Controller, call));
     assert_clean(&with_crashes(&fixture, None, &planned, &[], || {
         fixture.scale(1, LIMIT);
         fixture.scale(3, LIMIT);
     }));
 
-    let planned = crashes(&["MemberRemove", "MemberAdd", "MemberPromote"], &[]);
+    let planned = ["MemberRemove", "MemberPromote"].map(|call| crash_after(Role::Controller, call));
     // Requests in flight at the killed member may fail.
     let allow = [Invariant::FailedWrite];
     let verdict = with_crashes(&fixture, None, &planned, &allow, || lose_a_member(&fixture));
