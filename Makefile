@@ -1,4 +1,4 @@
-# Each target installs what it needs (Debian packages, as root). docs/development.md says more.
+# The targets that need a bed or etcd install what they need (Debian packages, as root). docs/development.md says more.
 #   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
@@ -22,22 +22,25 @@ RELEASE_BIN = $(dir $(BUILT))release/etcd-operator
 export BED = $(BUILT)/bed
 ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
-	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --no-capture
+	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
-packages:
+packages: claim-target
 	@tests/packages.sh
+
+claim-target:
 	@tests/claim-target.sh
 
 build: packages
 	@cargo build --locked --workspace --bin etcd-operator --bin bed --bin witness
 
+# Without -p, the dependencies would get the features that the tests' crates ask for.
 build-release: packages
-	@cargo build --locked --release --bin etcd-operator
+	@cargo build --locked --release -p etcd-operator --bin etcd-operator
 
 demo: ## Installs the package on a real control plane, pivots, and cuts the power of nodes (KEEP=1 leaves the bed up)
 	@tests/demo.sh
@@ -66,25 +69,28 @@ release: ## Gives it back to kubeadm; ARGS=
 bed-down: ## Removes the bed
 	@[ ! -x target/bed/bin/bed ] || target/bed/bin/bed down
 
-check: packages ## Formatting, clippy, unit, golden and document tests, a sample of the model
+check: claim-target ## Formatting, clippy and cargo test; needs only Rust
 	@tests/suites.sh check
 
-test: packages ## What CI runs: check, integration tests, and seeded samples of the simulation and of the scenarios
+test: packages ## What CI runs: check, a fixed selection of the integration tests, the journey and an adoption
 	@tests/suites.sh test
 
-soak: packages ## Every test and scenario once; FILTER=backup runs those whose names match
-	@tests/suites.sh soak
+soak: packages ## Every test that has not passed on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
+	@tests/soak.sh run
 
-model: packages ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
+soak-status: claim-target ## The shards of the soak, and their results on this commit
+	@tests/soak.sh status
+
+model: claim-target ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-model --test model -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
 
 model-relay: ## The model check of the relay's protocol, with any three faults; RELAY_FAULTS=
-	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --nocapture
+	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --include-ignored --nocapture
 
 conformance: build ## The relay under the API server's storage tests and a linearizability check; FILTER=storage or linearizable
 	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)
 
-crash-points: packages ## The simulated controller and agents crash at every one of their calls; FILTER=
+crash-points: claim-target ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-simulation --test simulation -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
 power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
@@ -116,12 +122,12 @@ fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, backu
 	@tests/packages.sh g++
 	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
 
-crds: build ## Generates crds/ from the Rust types
+crds: claim-target ## Generates crds/ from the Rust types
+	@cargo build --locked --workspace --bin etcd-operator
 	@$(BUILT)/etcd-operator crds --out crds
 
 docs: crds ## Generates the reference pages of docs/reference
-	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference
+	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference -- --include-ignored
 
-dist: ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
-	@tests/claim-target.sh
+dist: claim-target ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
 	@deploy/dist.sh
