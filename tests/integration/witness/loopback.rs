@@ -11,6 +11,10 @@ use rustix::process::Signal;
 use crate::keeper::common::kill;
 use crate::wait::eventually;
 
+/// Writes per second around an outage. The witness does not slow down for the API server, which on
+/// a busy machine never catches up with the default rate.
+const LIGHT_RATE: u32 = 10;
+
 /// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
     folder: tempfile::TempDir,
@@ -40,8 +44,9 @@ impl Loopback {
         self.folder.path().join(name)
     }
 
-    async fn witness(&self) -> Running {
-        Witness::start(Options::new(self.path("bed.json"), self.path("out"))).await.unwrap()
+    async fn witness(&self, rate: u32) -> Running {
+        let options = Options::new(self.path("bed.json"), self.path("out"));
+        Witness::start(Options { rate, ..options }).await.unwrap()
     }
 
     /// Sends a signal to one of the two processes.
@@ -63,7 +68,7 @@ async fn sleep_seconds(seconds: u64) {
 
 /// Waits until the writes of about four seconds are acknowledged.
 async fn more_writes(loopback: &Loopback) {
-    let wanted = journal_lines(loopback) + 200;
+    let wanted = journal_lines(loopback) + 4 * LIGHT_RATE as usize;
     eventually("acknowledged writes", || async { journal_lines(loopback) >= wanted }).await;
 }
 
@@ -75,7 +80,7 @@ fn journal_lines(loopback: &Loopback) -> usize {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_undisturbed_run_is_clean_and_covers_every_type() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
+    let running = loopback.witness(50).await;
     sleep_seconds(8).await;
     let verdict: Verdict = running.stop().await.unwrap();
     assert!(verdict.clean, "{verdict}");
@@ -101,7 +106,7 @@ async fn an_undisturbed_run_is_clean_and_covers_every_type() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
+    let running = loopback.witness(LIGHT_RATE).await;
     more_writes(&loopback).await;
     loopback.signal("etcd", Signal::STOP);
     // On a busy machine, the API server keeps acknowledging committed writes for a while.
@@ -125,7 +130,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
+    let running = loopback.witness(LIGHT_RATE).await;
     more_writes(&loopback).await;
     // Simulates a disk that loses acknowledged writes: both processes die and restart on older
     // data.
