@@ -14,6 +14,9 @@ use super::pki;
 use super::plain::Plain;
 use crate::wait::{PATIENCE, wait_for};
 
+/// The timeout of a call that can be retried.
+const ATTEMPT: Duration = Duration::from_secs(3);
+
 /// A test cluster: its CA, its boot etcd, and a directory for its nodes.
 pub struct Bed {
     pub tmp: tempfile::TempDir,
@@ -47,10 +50,12 @@ impl Bed {
 
     /// Runs etcdctl until it succeeds, and returns its JSON output.
     pub fn etcdctl(&self, endpoint: &str, args: &[&str]) -> serde_json::Value {
+        // A membership change that timed out may still be applied, and then every retry fails.
+        let is_repeatable = !matches!(args, ["member", "add" | "promote" | "remove", ..]);
+        let timeout = if is_repeatable { ATTEMPT } else { PATIENCE };
         let start = Instant::now();
         loop {
-            // A slow `member add` may still be applied, and then every retry of it fails.
-            match self.run_etcdctl(endpoint, args, Duration::from_secs(60)) {
+            match self.run_etcdctl(endpoint, args, timeout) {
                 Ok(value) => return value,
                 Err(why) => assert!(start.elapsed() < PATIENCE, "etcdctl {args:?}: {why}"),
             }
@@ -60,7 +65,7 @@ impl Bed {
 
     /// Runs etcdctl once with a short timeout, for a call that is polled or expected to fail.
     pub fn try_etcdctl(&self, endpoint: &str, args: &[&str]) -> Result<serde_json::Value, String> {
-        self.run_etcdctl(endpoint, args, Duration::from_secs(3))
+        self.run_etcdctl(endpoint, args, ATTEMPT)
     }
 
     fn run_etcdctl(
