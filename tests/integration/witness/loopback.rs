@@ -9,6 +9,11 @@ use etcd_operator_witness::{Invariant, Options, Running, Verdict, Witness, sleep
 use rustix::process::Signal;
 
 use crate::keeper::common::kill;
+use crate::wait::eventually;
+
+/// Writes per second around an outage. The witness does not slow down for the API server, which on
+/// a busy machine never catches up with the default rate.
+const LIGHT_RATE: u32 = 10;
 
 /// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
@@ -39,8 +44,9 @@ impl Loopback {
         self.folder.path().join(name)
     }
 
-    async fn witness(&self) -> Running {
-        Witness::start(Options::new(self.path("bed.json"), self.path("out"))).await.unwrap()
+    async fn witness(&self, rate: u32) -> Running {
+        let options = Options::new(self.path("bed.json"), self.path("out"));
+        Witness::start(Options { rate, ..options }).await.unwrap()
     }
 
     /// Sends a signal to one of the two processes.
@@ -60,6 +66,12 @@ async fn sleep_seconds(seconds: u64) {
     sleep(Duration::from_secs(seconds)).await;
 }
 
+/// Waits until the writes of about four seconds are acknowledged.
+async fn more_writes(loopback: &Loopback) {
+    let wanted = journal_lines(loopback) + 4 * LIGHT_RATE as usize;
+    eventually("acknowledged writes", || async { journal_lines(loopback) >= wanted }).await;
+}
+
 fn journal_lines(loopback: &Loopback) -> usize {
     std::fs::read_to_string(loopback.path("out/journal.log")).unwrap().lines().count()
 }
@@ -68,7 +80,7 @@ fn journal_lines(loopback: &Loopback) -> usize {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_undisturbed_run_is_clean_and_covers_every_type() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
+    let running = loopback.witness(50).await;
     sleep_seconds(8).await;
     let verdict: Verdict = running.stop().await.unwrap();
     assert!(verdict.clean, "{verdict}");
@@ -94,8 +106,8 @@ async fn an_undisturbed_run_is_clean_and_covers_every_type() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
-    sleep_seconds(3).await;
+    let running = loopback.witness(LIGHT_RATE).await;
+    more_writes(&loopback).await;
     loopback.signal("etcd", Signal::STOP);
     // On a busy machine, the API server keeps acknowledging committed writes for a while.
     loop {
@@ -106,7 +118,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
         }
     }
     loopback.signal("etcd", Signal::CONT);
-    sleep_seconds(3).await;
+    more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.writes.longest_gap_ms > 2_500.0, "{verdict}");
     assert!(verdict.writes.max_ms > 2_500.0, "latency counts from the due time: {verdict}");
@@ -118,8 +130,8 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
-    let running = loopback.witness().await;
-    sleep_seconds(4).await;
+    let running = loopback.witness(LIGHT_RATE).await;
+    more_writes(&loopback).await;
     // Simulates a disk that loses acknowledged writes: both processes die and restart on older
     // data.
     let data = loopback.path("data");
@@ -128,13 +140,13 @@ async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let copied = Command::new("cp").arg("-a").arg(&data).arg(&old).status().unwrap();
     loopback.signal("etcd", Signal::CONT);
     assert!(copied.success());
-    sleep_seconds(4).await;
+    more_writes(&loopback).await;
     loopback.signal("etcd", Signal::KILL);
     loopback.signal("kube-apiserver", Signal::KILL);
     std::fs::rename(&data, loopback.path("new")).unwrap();
     std::fs::rename(&old, &data).unwrap();
     loopback.script("again");
-    sleep_seconds(4).await;
+    more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.broke(Invariant::FailedWrite), "{verdict}");
     assert!(verdict.broke(Invariant::I3), "{verdict}");

@@ -12,7 +12,10 @@ use super::binaries::etcd_bin;
 use super::node::Node;
 use super::pki;
 use super::plain::Plain;
-use super::wait::{PATIENCE, wait_for};
+use crate::wait::{PATIENCE, wait_for};
+
+/// The timeout of a call that can be retried.
+const ATTEMPT: Duration = Duration::from_secs(3);
 
 /// A test cluster: its CA, its boot etcd, and a directory for its nodes.
 pub struct Bed {
@@ -47,9 +50,12 @@ impl Bed {
 
     /// Runs etcdctl until it succeeds, and returns its JSON output.
     pub fn etcdctl(&self, endpoint: &str, args: &[&str]) -> serde_json::Value {
+        // A membership change that timed out may still be applied, and then every retry fails.
+        let is_repeatable = !matches!(args, ["member", "add" | "promote" | "remove", ..]);
+        let timeout = if is_repeatable { ATTEMPT } else { PATIENCE };
         let start = Instant::now();
         loop {
-            match self.try_etcdctl(endpoint, args) {
+            match self.run_etcdctl(endpoint, args, timeout) {
                 Ok(value) => return value,
                 Err(why) => assert!(start.elapsed() < PATIENCE, "etcdctl {args:?}: {why}"),
             }
@@ -57,7 +63,17 @@ impl Bed {
         }
     }
 
+    /// Runs etcdctl once with a short timeout, for a call that is polled or expected to fail.
     pub fn try_etcdctl(&self, endpoint: &str, args: &[&str]) -> Result<serde_json::Value, String> {
+        self.run_etcdctl(endpoint, args, ATTEMPT)
+    }
+
+    fn run_etcdctl(
+        &self,
+        endpoint: &str,
+        args: &[&str],
+        timeout: Duration,
+    ) -> Result<serde_json::Value, String> {
         let pki = self.tmp.path().join("ctl-pki");
         if !pki.exists() {
             self.ca.write(&pki, &[]);
@@ -68,7 +84,7 @@ impl Bed {
                 endpoint,
                 "-w",
                 "json",
-                "--command-timeout=3s",
+                &format!("--command-timeout={}s", timeout.as_secs()),
                 "--dial-timeout=2s",
             ])
             .arg("--cacert")
