@@ -116,6 +116,8 @@ impl Reconciler {
         status.api_servers = self.api_servers.update(scanned, &previous.api_servers);
         if scan == Scan::Quick {
             status.direct_clients.clone_from(&self.last_status.direct_clients);
+            // The object may predate the last write, and the two values would then alternate.
+            status.leftover_gib = self.last_status.leftover_gib;
         }
         report.problems.extend(count_connections(&self.agent.args, member, status).err());
         self.monitor.observe(&context, previous, status);

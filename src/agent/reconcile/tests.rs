@@ -192,3 +192,13 @@ async fn another_ca_is_installed_only_until_the_relay_has_reached_etcd() {
     std::fs::write(dir.join("relay-state.json"), reached).unwrap();
     assert!(!is_installed().await, "the API server would lose its etcd");
 }
+
+#[tokio::test]
+async fn a_stale_object_does_not_undo_the_measurement_of_leftover_data() {
+    let root = tempfile::tempdir().unwrap();
+    let mut reconciler = new_reconciler(root.path());
+    let status = Some(EtcdMemberStatus { leftover_gib: 7, ..EtcdMemberStatus::default() });
+    let stale = Arc::new(EtcdMember { status, ..testing::member() });
+    assert_eq!(reconciler.reconcile(&stale).await.leftover_gib, 0);
+    assert_eq!(reconciler.reconcile(&stale).await.leftover_gib, 0, "the writes would never end");
+}
