@@ -105,14 +105,14 @@ fn full_databases_are_defragmented_one_at_a_time_and_events_report_it() {
         assert_eq!(failure(&outcome), None, "{}", outcome.log);
         let events =
             |reason: &str| outcome.events.iter().filter(|event| event.starts_with(reason)).count();
-        let is_enough = |count: usize, wanted: usize| {
-            if two_controllers { count >= wanted } else { count == wanted }
-        };
-        assert!(
-            is_enough(events("Defragment"), 3) && is_enough(events("DisarmNoSpace"), 1),
-            "{:?}",
-            outcome.events
-        );
+        let counts = (events("Defragment"), events("DisarmNoSpace"));
+        if two_controllers {
+            // Only the one that disarms the alarm writes Events, and only for its own steps.
+            let calls = outcome.calls.values().flatten().filter(|call| *call == "Defragment");
+            assert!(calls.count() >= 3 && counts.1 >= 1, "{:?}", outcome.events);
+        } else {
+            assert_eq!(counts, (3, 1), "{:?}", outcome.events);
+        }
     }
 }
 
