@@ -93,11 +93,6 @@ impl Fixture {
         leader.expect("a leader").name.clone()
     }
 
-    /// Makes boot etcd the leader.
-    pub fn make_boot_leader(&self) {
-        self.make_leader(&self.boot_endpoint());
-    }
-
     /// Makes the member at this endpoint the leader.
     pub fn make_leader(&self, endpoint: &str) {
         let all = [self.endpoints(), vec![self.boot_endpoint()]].concat().join(",");

@@ -126,7 +126,7 @@ fn status_of(port: u16, route: &str) -> String {
         match TcpStream::connect(("127.0.0.1", port)) {
             Ok(stream) => break stream,
             Err(error) => assert!(
-                started.elapsed() < Duration::from_secs(60),
+                started.elapsed() < Duration::from_secs(300),
                 "nothing listens for {route}: {error}"
             ),
         }

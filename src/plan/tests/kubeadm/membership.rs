@@ -77,6 +77,7 @@ fn a_member_that_kubeadm_is_adding_gets_a_seat_once_it_votes_under_its_name() {
 fn a_release_goes_on_beside_the_members_that_have_given_up_their_seats() {
     let mut o = cluster(&[PREPARED, PREPARED, PREPARED]);
     kubeadm(&mut o).goal = Goal::Release;
+    kubeadm(&mut o).requested_at = Some(EPOCH);
     o.seats.remove(1);
     does(&o, Step::LeaveToKubeadm { node: name(3) });
 }
