@@ -67,7 +67,12 @@ impl Bed {
             faults::signal(node, Process::Kubelet, Signal::Terminate)?;
         }
         self.remove_temporary_control_plane()?;
-        self.wait_api().map(drop)
+        self.wait_api()?;
+        // They may still have the temporary API server's port, which the others do not correct.
+        let delete = ["delete", "endpoints/kubernetes", "-n", "default", "--ignore-not-found"];
+        wait_for("the deletion of the API's Endpoints", LIMIT, "bed status", || {
+            self.kubectl(&delete).map(drop).map_err(|error| error.to_string())
+        })
     }
 
     fn remove_temporary_control_plane(&mut self) -> Result<()> {
