@@ -3,7 +3,7 @@
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
 #   BED_FAMILY=ipv4|ipv6|ipv4-ipv6|ipv6-ipv4       the IP families of the bed, the primary one first
-#   KUBERNETES_VERSION=1.33|1.34|1.37              FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
+#   KUBERNETES_VERSION=1.30|1.33|1.34|1.37         FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 
@@ -42,10 +42,10 @@ build: packages
 build-release: packages
 	@cargo build --locked --release -p etcd-operator --bin etcd-operator
 
-demo: ## Installs the package on a real control plane, pivots, and cuts the power of nodes (KEEP=1 leaves the bed up)
+demo: ## Installs the package on a real control plane, pivots, scales, heals and restores (KEEP=1 leaves the bed up)
 	@tests/demo.sh
 
-demo-kubeadm: ## The same on a cluster that kubeadm creates, whose etcd is adopted and released
+demo-kubeadm: ## Creates a cluster with kubeadm, adopts its etcd, cuts the power, undeletes a namespace, and releases it
 	@tests/demo.sh kubeadm
 
 bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
