@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_backup::history::{
-    Answer, Catalog, Moment, Question, RECORDING_DELAY, Staged, TimeZone, despite_merges,
+    Answer, Catalog, Moment, Question, Staged, TimeZone, despite_merges, until_recorded,
 };
 use etcd_operator_backup::{DiskReserve, Identities, Store};
 use etcd_operator_client::clock;
@@ -144,12 +144,8 @@ async fn stage(
         _ => (Moment::Latest, Moment::Time(started)),
     };
     // The accident may be seconds old.
-    while let Err(error) = Catalog::of(store).await?.window_of(needed, zone) {
-        if clock::now().since(started) > 2 * RECORDING_DELAY {
-            return Err(format!("the recording on this node is not current: {error}").into());
-        }
-        clock::sleep(Duration::from_millis(250)).await;
-    }
+    let recorded = until_recorded(store, needed, zone).await;
+    recorded.map_err(|error| format!("the recording on this node is not current: {error}"))?;
     let is_search = !matches!(question, Question::At(_));
     let staged = despite_merges(|| async move {
         let chains = Catalog::of(store).await?.chains(moment, zone)?;

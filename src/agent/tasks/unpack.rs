@@ -4,7 +4,7 @@ use std::path::{Component, Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_api::member::{RemoteBackup, RemoteChain, RestoreRequest};
-use etcd_operator_backup::history::{self, Catalog, Moment, RECORDING_DELAY, Staged, TimeZone};
+use etcd_operator_backup::history::{self, Catalog, Moment, Staged, TimeZone};
 use etcd_operator_backup::{
     self as backup, DiskReserve, Expected, Identities, SpaceCheck as _, Store,
 };
@@ -98,18 +98,9 @@ impl PackedBackup {
                 return with_retries(|| download(remote, keys, to, reserve)).await;
             }
             Location::Moment(dir, moment) => {
-                if let Moment::Time(time) = *moment {
-                    let missing = (time + RECORDING_DELAY).since(clock::now());
-                    clock::sleep(missing.min(RECORDING_DELAY)).await;
-                }
-                history::extract(
-                    &Store::directory(dir)?.with_keys(keys.clone()),
-                    *moment,
-                    &TimeZone::UTC,
-                    to,
-                    reserve,
-                )
-                .await?
+                let store = &Store::directory(dir)?.with_keys(keys.clone());
+                history::until_recorded(store, *moment, &TimeZone::UTC).await?;
+                history::extract(store, *moment, &TimeZone::UTC, to, reserve).await?
             }
             Location::Chain(remote, chain) => {
                 with_retries(|| stage(remote, chain, keys, to, reserve)).await?.write(to).await?

@@ -227,6 +227,22 @@ impl Catalog {
     }
 }
 
+/// Waits until the store has a moment, which may be only seconds old.
+///
+/// # Errors
+/// As for [`Catalog::window_of`], once a recorder on a busy machine would have stored it.
+pub async fn until_recorded(store: &Store, moment: Moment, zone: &TimeZone) -> Result<(), Error> {
+    let started = tokio::time::Instant::now();
+    loop {
+        match Catalog::of(store).await?.window_of(moment, zone) {
+            Err(_) if started.elapsed() < 2 * super::RECORDING_DELAY => {
+                tokio::time::sleep(Duration::from_millis(250)).await;
+            }
+            found => return found.map(drop),
+        }
+    }
+}
+
 /// Checks that one of the copies has a moment, according to their reports.
 ///
 /// # Errors

@@ -16,7 +16,7 @@ mod segment;
 mod state;
 mod upkeep;
 
-pub use catalog::{Catalog, Window, check_reported};
+pub use catalog::{Catalog, Window, check_reported, until_recorded};
 pub use chain::{Chain, Extracted, Staged};
 pub use extract::{despite_merges, extract};
 pub use fold::FoldError;
