@@ -216,7 +216,7 @@ adopt_and_release() {
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
 echo "The details are in $log."
 step "Installing packages and Kubernetes (without micromamba, the first time: 7 min)" install_tools
-step "Building the operator and etcd (the first time: 6 min on 2 cores)" build
+step "Building the operator and etcd (the first time: 10 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
 export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH

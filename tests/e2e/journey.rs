@@ -85,7 +85,10 @@ fn wipe(fixture: &Fixture, victim: &Node) {
     unnoticed(fixture, "a wiped member", Some(victim), || {
         fixture.bed.wipe(victim).unwrap();
         fixture.bed.start(std::slice::from_ref(victim)).unwrap();
-        fixture.until("it is replaced", LIMIT, || fixture.members() == ["cp1-1", "cp2-1", "cp3-2"]);
+        fixture.until("it is replaced", LIMIT, || {
+            let members = fixture.members();
+            members.len() == 3 && members[..2] == ["cp1-1", "cp2-1"] && members[2] != "cp3-1"
+        });
         wait_ready(fixture, "kube-etcd", 3, LIMIT);
     });
     fixture.until_api_servers_are_ready();

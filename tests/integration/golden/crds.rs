@@ -96,7 +96,10 @@ fn needs_a_new_field(path: &str, rule: &str) -> bool {
     };
     let is_guarded = rule.starts_with(&format!("!has(self.{field}) || "))
         || rule == format!("has(self.{field}) == has(oldSelf.{field})");
-    is_guarded && !released("crds").contains(&format!("{path}.{field}"))
+    // When a release is recorded, its fields are no longer new.
+    is_guarded
+        && std::env::var_os("GOLDEN_RECORD").is_none()
+        && !released("crds").contains(&format!("{path}.{field}"))
 }
 
 fn items(list: &Value) -> &[Value] {

@@ -266,7 +266,7 @@ mod tests {
             member
         };
         let status = |held: bool, stand_in: bool| {
-            let manifest = json!({"standIn": stand_in, "image": "", "digest": "", "address": ""});
+            let manifest = json!({"standIn": stand_in, "image": "", "digest": "", "address": "", "quotaBackendBytes": 0});
             json!({"installed": true, "held": held, "manifest": manifest})
         };
         let with = |other| are_only_checked(&[member(status(false, false)), member(other)]);
