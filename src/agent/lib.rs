@@ -48,6 +48,7 @@ pub use validate::validate;
 pub mod stored {
     pub use crate::boot::drain::Journal as DrainJournal;
     pub use crate::boot::tombstone::Record as TombstoneNote;
+    pub use crate::kubeadm::rehearsal::Report as Rehearsal;
     pub use crate::member::disk::Record as DiskRecord;
     pub use crate::member::manifest::Replace;
     pub use crate::member::rollback::ForcedRollout as Trial;

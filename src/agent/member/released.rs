@@ -1,4 +1,4 @@
-//! An upgrade must not restart a member that the release 4129e36 adopted.
+//! An upgrade must not restart a member that an earlier release adopted.
 
 use std::fs;
 use std::path::Path;
@@ -9,13 +9,14 @@ use etcd_operator_node::kubeadm::Manifest;
 use crate::args::{AgentArgs, agent_dir};
 use crate::member::manifest::kubeadm::{KubeadmPod, apply, is_running};
 
-fn fixture(name: &str) -> String {
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/format-2");
-    fs::read_to_string(dir.join(name)).unwrap()
-}
-
 #[test]
 fn an_adopted_member_keeps_its_digests_and_its_manifest() {
+    ["format-2", "format-3"].into_iter().for_each(assert_kept);
+}
+
+fn assert_kept(format: &str) {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(format);
+    let fixture = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
     let root = tempfile::tempdir().unwrap();
     let (namespace, host_root) = ("kube-system".into(), root.path().into());
     let args = AgentArgs { namespace, host_root, ..AgentArgs::default() };
@@ -37,9 +38,9 @@ fn an_adopted_member_keeps_its_digests_and_its_manifest() {
 
     for name in ["manifests/etcd.yaml", "kubeadm-etcd.yaml"] {
         let pod = KubeadmPod::of(&Manifest::parse(fixture(name)).unwrap());
-        assert_eq!(pod.digest(), reported.digest, "{name}");
-        assert!(is_running(&args, "kube-etcd", &seat, &pod).unwrap(), "{name}");
+        assert_eq!(pod.digest(), reported.digest, "{format}/{name}");
+        assert!(is_running(&args, "kube-etcd", &seat, &pod).unwrap(), "{format}/{name}");
         apply(&args, "kube-etcd", &seat, &pod, true).unwrap();
-        assert_eq!(fs::read_to_string(&file).unwrap(), released, "{name}");
+        assert_eq!(fs::read_to_string(&file).unwrap(), released, "{format}/{name}");
     }
 }

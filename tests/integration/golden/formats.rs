@@ -27,8 +27,9 @@ fn every_field_and_variant_survives_a_round_trip() {
 #[test]
 fn files_written_by_the_releases_survive_a_round_trip() {
     let below = |dir: &str| files_below(&repository("tests/fixtures").join(dir));
-    let documents = [below("format-1/documents"), below("format-2/documents")].concat();
-    let manifests = below("format-1/backups");
+    let documents = [1, 2, 3].map(|format| below(&format!("format-{format}/documents"))).concat();
+    let manifests =
+        ["format-1/backups", "format-3/continuous", "format-3/encrypted"].map(below).concat();
     let mut lost = Vec::new();
     for file in
         documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json")
@@ -50,6 +51,8 @@ fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
         "order" => round_trip::<contract::Order>(json),
         "state" => round_trip::<contract::State>(json),
         "recover" => round_trip::<contract::Recovery>(json),
+        "takeover" => round_trip::<contract::Takeover>(json),
+        "rehearsal" => round_trip::<stored::Rehearsal>(json),
         "proof" => round_trip::<contract::ImageCheck>(json),
         "drill-report" => round_trip::<contract::DrillReport>(json),
         "lineage" => round_trip::<etcd_operator_node::lineage::Record>(json),

@@ -26,7 +26,7 @@ const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 /// `agent/rehearsal.json`, which the pod writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(super) struct Report {
+pub struct Report {
     /// What would make the takeover fail, each with its remedy.
     pub(super) findings: Vec<String>,
     /// How long this machine needs to open all the API server's connections again.
