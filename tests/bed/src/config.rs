@@ -120,8 +120,9 @@ fn kubelet(options: &Options, node: &Node) -> Value {
         "enforceNodeAllocatable": [],
         "failCgroupV1": false,
         "crashLoopBackOff": { "maxContainerRestartPeriod": restart_within },
-        // On by default from 1.35.
-        "featureGates": { "KubeletCrashLoopBackOffMax": true },
+        // On by default from 1.35, and unknown to 1.30.
+        "featureGates": (!options.is_kubernetes("1.30"))
+            .then(|| json!({ "KubeletCrashLoopBackOffMax": true })),
         "failSwapOn": false,
         "clusterDomain": "cluster.local",
         "resolvConf": "/etc/resolv.conf",
