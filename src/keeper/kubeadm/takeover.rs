@@ -84,7 +84,9 @@ pub(super) fn has_stopped_nothing(keeper: &Keeper) -> bool {
     let state = &keeper.file.state;
     state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.is_on_trial)
         && state.reason() == Some(KeeperReason::Adopting)
-        && current_takeover(keeper).is_none()
+        // A file that cannot be read may record a signal.
+        && files::read::<Takeover>(&keeper.paths.takeover())
+            .is_ok_and(|file| file.is_none_or(|takeover| !state.has_consumed(&takeover.id)))
 }
 
 /// Whether an etcd listens on the member's peer port.
