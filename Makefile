@@ -24,7 +24,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages claim-target
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -86,6 +86,9 @@ model: claim-target ## The whole model check: any two faults for up to 3 members
 
 model-relay: ## The model check of the relay's protocol, with any three faults; RELAY_FAULTS=
 	@RELAY_FAULTS=$(or $(RELAY_FAULTS),3) cargo test --locked --profile exhaustive -p etcd-operator-relay --lib model:: -- --include-ignored --nocapture
+
+year: claim-target ## A simulated year of a continuous backup, on nodes and in buckets; TEST_SEED=
+	@cargo test --locked --workspace --test year -- --include-ignored
 
 conformance: build ## The relay under the API server's storage tests and a linearizability check; FILTER=storage or linearizable
 	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)

@@ -21,6 +21,7 @@ tests:
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '8000x240'}
       - {series: 'etcd_operator_backup_lag_seconds{backup="default",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_backup_gaps{backup="default",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
+      - {series: 'etcd_operator_backup_unpruned_copies{backup="default",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0x200 1x40'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_last_pass_timestamp_seconds{cluster="kube-etcd",etcd_cluster="kube-etcd",instance="a"}', values: '0+30x240'}
       - {series: 'etcd_operator_steps_total{cluster="kube-etcd",etcd_cluster="kube-etcd",step="AddLearner",outcome="not_yet",instance="a"}', values: '0+1x40 40x200'}
@@ -45,6 +46,7 @@ tests:
       - {alertname: EtcdBackupOverdue, eval_time: 110m}
       - {alertname: EtcdBackupLags, eval_time: 110m}
       - {alertname: EtcdBackupHasGap, eval_time: 110m}
+      - {alertname: EtcdBackupNotPruned, eval_time: 110m}
       - {alertname: EtcdBackupNotRestorable, eval_time: 110m}
       - {alertname: EtcdNodeProblem, eval_time: 110m}
       - {alertname: EtcdRolloutPending, eval_time: 110m}
@@ -85,6 +87,7 @@ tests:
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '600x240'}
       - {series: 'etcd_operator_backup_lag_seconds{backup="default",cluster="c",etcd_cluster="c",instance="a"}', values: '600x240'}
       - {series: 'etcd_operator_backup_gaps{backup="default",cluster="c",etcd_cluster="c",instance="a"}', values: '0x180 1x60'}
+      - {series: 'etcd_operator_backup_unpruned_copies{backup="default",cluster="c",etcd_cluster="c",instance="a"}', values: '1x240'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="a"}', values: '0x240'}
       - {series: 'etcd_operator_backup_due_timestamp_seconds{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '600x240'}
       - {series: 'etcd_operator_backup_restorable{backup="nightly",cluster="c",etcd_cluster="c",instance="b"}', values: '0x240'}
@@ -134,6 +137,9 @@ tests:
       - alertname: EtcdBackupHasGap
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, backup: default, etcd_cluster: c}, exp_annotations: {summary: "c: continuous backup default has a new gap"}}]
+      - alertname: EtcdBackupNotPruned
+        eval_time: 110m
+        exp_alerts: [{exp_labels: {severity: warning, backup: default, etcd_cluster: c}, exp_annotations: {summary: "c: continuous backup default cannot delete its old changes"}}]
       - alertname: EtcdBackupNotRestorable
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, backup: nightly, etcd_cluster: c}, exp_annotations: {summary: "c: the last restore drill of nightly failed"}}]

@@ -102,6 +102,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.etcd_cluster }}: continuous backup {{ $labels.backup }} has a new gap"
+      - alert: EtcdBackupNotPruned
+        expr: max by (backup, etcd_cluster) (etcd_operator_backup_unpruned_copies) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.etcd_cluster }}: continuous backup {{ $labels.backup }} cannot delete its old changes"
       - alert: EtcdBackupNotRestorable
         expr: min by (backup, etcd_cluster) (etcd_operator_backup_restorable) == 0
         for: 5m

@@ -30,6 +30,7 @@ use crate::member::seat;
 use crate::mode::Mode;
 use crate::problem::Problem;
 use crate::provision::{Inputs, Report};
+use crate::tasks::former::Former;
 use crate::tasks::recording::Recorders;
 use crate::tasks::{Tasks, backup, preflight, snapshot, wal_check};
 use crate::validate::validate;
@@ -53,6 +54,7 @@ pub(crate) struct Reconciler {
     monitor: Monitor,
     tasks: Tasks,
     recorders: Recorders,
+    former: Former,
     boot_tasks: BootTasks,
     kubeadm_tasks: kubeadm::Tasks,
 }
@@ -68,6 +70,7 @@ impl Reconciler {
             monitor: Monitor::default(),
             tasks: Tasks::default(),
             recorders: Recorders::default(),
+            former: Former::default(),
             boot_tasks: BootTasks::default(),
             kubeadm_tasks: kubeadm::Tasks::default(),
         }
@@ -124,6 +127,7 @@ impl Reconciler {
         self.run_tasks(&context, &mut report);
         let recordings = self.recorders.reconcile(&context, &report.status.backups);
         report.status.recordings = report.record(recordings).unwrap_or_default();
+        report.status.recordings.extend(self.former.reconcile(&context));
         self.last_status = Arc::new(report.status.clone());
         report
     }
@@ -158,7 +162,7 @@ impl Reconciler {
         }
         let status = &mut report.status;
         status.preflight = preflight::reconcile(context, &tasks.preflight);
-        status.backups = backup::reconcile(context, &tasks.backup);
+        status.backups = backup::reconcile(context, &tasks.backup, &self.recorders);
         self.kubeadm_tasks.reconcile(context, status);
         if let Some(check) = &mut status.image_check {
             match wal_check::reconcile(context, &tasks.wal_check, &check.version).transpose() {

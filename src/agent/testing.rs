@@ -64,6 +64,7 @@ pub(crate) fn member() -> EtcdMember {
             evicted: None,
             backups: Vec::new(),
             recordings: Vec::new(),
+            former_recordings: Vec::new(),
             recipients: Vec::new(),
             evictions: 0,
             node_gone: false,

@@ -71,6 +71,10 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         let field = format!("spec.recordings[{index}].windowSeconds");
         require(request.window_seconds >= 1, &field, "must be at least 1")?;
     }
+    count("spec.formerRecordings", spec.former_recordings.len())?;
+    for (index, request) in spec.former_recordings.iter().enumerate() {
+        name(&format!("spec.formerRecordings[{index}].name"), &request.name)?;
+    }
     Ok(check_backups(&spec.backups)?)
 }
 

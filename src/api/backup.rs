@@ -12,7 +12,9 @@ use crate::condition::Condition;
 use crate::member::BackupTaken;
 use crate::serde_helpers::is_zero;
 
-pub use continuous::{Continuous, Recording, RecordingRequest, RestorableWindow, restorable};
+pub use continuous::{
+    Continuous, FormerRecording, Recording, RecordingRequest, RestorableWindow, restorable,
+};
 pub use store::{AbsStore, Bucket, GcsStore, S3Store};
 
 /// Specification of the backup: the cluster, the schedule, the storage and the retention.
@@ -66,6 +68,10 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
 #[x_kube(validation = Rule::new("has(self.continuous) == has(oldSelf.continuous)")
     .message("spec.continuous: cannot be added or removed, because the other retention would \
               delete the existing backups; create another EtcdBackup"))]
+#[x_kube(validation = Rule::new("!has(self.continuous) || !has(self.continuous.sizeLimit) || \
+        self.storageType == 'Node'")
+    .message("spec.continuous.sizeLimit: allowed only when spec.storageType is Node; in an object \
+              store, lower windowInSecond instead"))]
 pub struct EtcdBackupSpec {
     /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
     /// the cluster that serves at `etcdEndpoints`. Immutable once set.

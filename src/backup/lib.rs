@@ -36,7 +36,7 @@ pub use progress::{Progress, Stage, Transfer, counted};
 pub use prune::{Owner, prune};
 pub use report::report;
 pub use retention::Retention;
-pub use space::{BackupSpace, DiskReserve, NoLimit, SpaceCheck, SpaceError};
+pub use space::{BackupSpace, Disk, DiskReserve, FileSystem, NoLimit, SpaceCheck, SpaceError};
 pub use store::{Backup, Listing, Store};
 pub use stream::{LARGEST_SNAPSHOT, Verified, digest, verify, verify_up_to};
 pub use take::{Request, take, take_plain};

@@ -12,6 +12,14 @@ pub trait SpaceCheck: Send + Sync {
     /// # Errors
     /// When the transfer must not start or continue.
     fn check(&self, bytes: u64) -> Result<(), SpaceError>;
+
+    /// Checks that a backup may grow to this size as it is stored. This is called before each write.
+    ///
+    /// # Errors
+    /// When the transfer must not continue.
+    fn check_size(&self, _bytes: u64) -> Result<(), SpaceError> {
+        Ok(())
+    }
 }
 
 /// Why a backup must not, or cannot, be written.
@@ -55,17 +63,6 @@ pub enum SpaceError {
 }
 
 impl SpaceError {
-    /// How many bytes are missing, or 0 if that is unknown.
-    pub(crate) fn missing(&self) -> u64 {
-        match self {
-            Self::Insufficient { free, needed, reserve, .. } => {
-                needed.saturating_add(*reserve).saturating_sub(*free)
-            }
-            Self::ForBackup(inner, _) => inner.missing(),
-            _ => 0,
-        }
-    }
-
     /// Wraps the error of another implementation of [`SpaceCheck`].
     #[must_use]
     pub fn other(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
@@ -107,8 +104,13 @@ impl DiskReserve {
         Self { dir, percent, bytes: 1 << 30 }
     }
 
+    /// The bytes that must stay free on a disk.
+    pub(crate) fn on(&self, disk: Disk) -> u64 {
+        self.bytes.max(disk.percent(self.percent))
+    }
+
     fn check_on(&self, disk: Disk, needed: u64) -> Result<(), SpaceError> {
-        let (free, reserve) = (disk.free, self.bytes.max(disk.percent(self.percent)));
+        let (free, reserve) = (disk.free, self.on(disk));
         if free >= needed.saturating_add(reserve) {
             return Ok(());
         }
@@ -122,7 +124,7 @@ impl SpaceCheck for DiskReserve {
     }
 }
 
-/// The space for the backups in a directory of a node.
+/// The space for the single or scheduled backups in a directory of a node.
 ///
 /// The kubelet's image collection keeps a busy node's disk between 80 and 85% full. With the
 /// default reserve, backups therefore go on to its eviction threshold, unless they are what fills
@@ -159,18 +161,34 @@ impl BackupSpace {
 
 impl SpaceCheck for BackupSpace {
     fn check(&self, bytes: u64) -> Result<(), SpaceError> {
-        let dirs = [self.0.dir.clone(), self.0.dir.join(crate::history::DIRECTORY)];
-        let files = dirs.into_iter().flat_map(std::fs::read_dir).flatten().flatten();
+        let files = std::fs::read_dir(&self.0.dir).into_iter().flatten().flatten();
         let stored = files.filter_map(|file| file.metadata().ok()).map(|file| file.len()).sum();
         self.check_on(Disk::of(&self.0.dir)?, stored, bytes)
     }
 }
 
+/// A file system. A path stands for the one that it is on.
+pub trait FileSystem: Send + Sync {
+    /// Its size and its free space.
+    ///
+    /// # Errors
+    /// When it does not report them.
+    fn measure(&self) -> Result<Disk, SpaceError>;
+}
+
+impl FileSystem for PathBuf {
+    fn measure(&self) -> Result<Disk, SpaceError> {
+        Disk::of(self)
+    }
+}
+
 /// The bytes of a file system, as the kubelet counts them.
-#[derive(Clone, Copy)]
-struct Disk {
-    free: u64,
-    total: u64,
+#[derive(Clone, Copy, Debug)]
+pub struct Disk {
+    /// What a user other than root may still write.
+    pub free: u64,
+    /// Its size.
+    pub total: u64,
 }
 
 impl Disk {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
@@ -24,6 +25,8 @@ const CONCURRENT_PARTS: usize = 2;
 const CONCURRENT_READS: usize = 16;
 /// The size limit of a manifest, which normally has a few hundred bytes.
 const MANIFEST_LIMIT: u64 = 64 << 10;
+/// The number of backups that [`Store::newest_only`] lists.
+const NEWEST: usize = 1000;
 
 /// The location of one EtcdBackup's backups.
 #[derive(Clone)]
@@ -32,6 +35,8 @@ pub struct Store {
     prefix: Path,
     /// The directory, if the store is local.
     dir: Option<PathBuf>,
+    /// The most backups that are listed.
+    most: usize,
     /// The keys with which its history is read.
     pub(crate) keys: Identities,
 }
@@ -77,6 +82,7 @@ impl Store {
             objects: Arc::new(objects.with_fsync(true)),
             prefix: Path::default(),
             dir: Some(dir.to_owned()),
+            most: usize::MAX,
             keys: Identities::default(),
         })
     }
@@ -84,13 +90,20 @@ impl Store {
     /// Uses a prefix in an object store.
     #[must_use]
     pub fn objects(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
-        Self { objects, prefix, dir: None, keys: Identities::default() }
+        Self { objects, prefix, dir: None, most: usize::MAX, keys: Identities::default() }
     }
 
     /// Sets the keys with which its history is read.
     #[must_use]
     pub fn with_keys(self, keys: Identities) -> Self {
         Self { keys, ..self }
+    }
+
+    /// Makes a bucket list only its newest thousand backups. One that refuses deletions has all the
+    /// snapshots that a continuous backup has ever taken.
+    #[must_use]
+    pub fn newest_only(self) -> Self {
+        Self { most: if self.is_local() { usize::MAX } else { NEWEST }, ..self }
     }
 
     pub(crate) fn is_local(&self) -> bool {
@@ -123,12 +136,23 @@ impl Store {
             else {
                 continue;
             };
+            // A bucket lists in order, and a backup's name starts with a digit. What follows may be
+            // millions of segments.
+            if !self.is_local() && file.first().is_some_and(|it| it.as_ref() >= "a") {
+                break;
+            }
             let [file] = file.as_slice() else { continue };
             let file = file.as_ref();
             match Name::parse(file) {
                 Some(name) if file == name.data() => drop(data.insert(name, object.size)),
                 Some(name) => drop(manifests.insert(name)),
                 None => {}
+            }
+            if manifests.len() > self.most
+                && let Some(oldest) = manifests.pop_first()
+            {
+                data = data.split_off(&oldest);
+                data.remove(&oldest);
             }
         }
         Ok((manifests, data))
@@ -229,13 +253,26 @@ impl Store {
         self.put(&name.manifest(), manifest.to_json()?).await
     }
 
-    /// The names and the sizes of the objects in a directory of the store.
-    pub(crate) async fn objects_in(&self, dir: &str) -> Result<Vec<(String, u64)>, Error> {
-        let listed = self.objects.list_with_delimiter(Some(&self.path(dir))).await;
-        let objects =
-            listed.map_err(store(format!("cannot list {}", self.display_name(dir))))?.objects;
-        let named = |it: &ObjectMeta| Some((format!("{dir}/{}", it.location.filename()?), it.size));
-        Ok(objects.iter().filter_map(named).collect())
+    /// The names and the sizes of the objects in a directory of the store, from the first whose own
+    /// name sorts after `offset`. A store may ignore that.
+    pub(crate) fn objects_in(
+        &self,
+        dir: &str,
+        offset: &str,
+    ) -> BoxStream<'static, Result<(String, u64), Error>> {
+        let (path, dir, failed) =
+            (self.path(dir), dir.to_owned(), format!("cannot list {}", self.display_name(dir)));
+        let objects = match offset {
+            "" => self.objects.list(Some(&path)),
+            _ => self.objects.list_with_offset(Some(&path), &path.clone().join(offset)),
+        };
+        let named = move |it: ObjectMeta| {
+            let parts = Vec::from_iter(it.location.prefix_match(&path)?);
+            let [file] = parts.as_slice() else { return None };
+            Some((format!("{dir}/{}", file.as_ref()), it.size))
+        };
+        let objects = objects.map_err(move |error| store(&failed)(error));
+        objects.try_filter_map(move |it| std::future::ready(Ok(named(it)))).boxed()
     }
 
     /// Reads a small object, such as a segment.

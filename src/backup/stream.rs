@@ -47,13 +47,15 @@ impl<W: AsyncWrite + Unpin> AsyncWrite for SpaceGuard<'_, W> {
         context: &mut Context<'_>,
         data: &[u8],
     ) -> Poll<std::io::Result<usize>> {
+        let mut checked = self.space.check_size(self.bytes + data.len() as u64);
         if self.bytes >= self.checked_at + CHECK_EVERY_BYTES {
             self.checked_at = self.bytes;
-            if let Err(error) = self.space.check(0) {
-                let full = std::io::Error::new(std::io::ErrorKind::StorageFull, error.to_string());
-                self.stopped = Some(Error::NoSpace(error));
-                return Poll::Ready(Err(full));
-            }
+            checked = checked.and_then(|()| self.space.check(0));
+        }
+        if let Err(error) = checked {
+            let full = std::io::Error::new(std::io::ErrorKind::StorageFull, error.to_string());
+            self.stopped = Some(Error::NoSpace(error));
+            return Poll::Ready(Err(full));
         }
         let written = match std::task::ready!(Pin::new(&mut self.inner).poll_write(context, data)) {
             Ok(written) => written,

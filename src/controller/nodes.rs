@@ -13,7 +13,7 @@ use std::time::Duration;
 use etcd_operator_api::cluster::{CONTROL_PLANE_LABEL, SelfHosted};
 use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::Role;
-use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember};
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember, quantity};
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
@@ -220,9 +220,16 @@ fn entry(mut node: Node) -> (String, Node) {
     node.metadata.managed_fields = None;
     node.annotations_mut().retain(|name, _| name == MACHINE);
     node.status = node.status.map(|status| {
-        let NodeStatus { addresses, allocatable, mut conditions, node_info, .. } = status;
+        let NodeStatus { addresses, allocatable, capacity, mut conditions, node_info, .. } = status;
         conditions.iter_mut().for_each(|all| all.retain(|condition| condition.type_ == "Ready"));
-        NodeStatus { addresses, allocatable, conditions, node_info, ..NodeStatus::default() }
+        NodeStatus {
+            addresses,
+            allocatable,
+            capacity,
+            conditions,
+            node_info,
+            ..NodeStatus::default()
+        }
     });
     (node.name_any(), node)
 }
@@ -254,6 +261,16 @@ pub(crate) fn readiness(node: &Node) -> Readiness {
         }
         _ => Readiness::NotReady,
     }
+}
+
+/// The percentage of a Node's ephemeral storage that is not allocatable. That is the kubelet's hard
+/// eviction threshold for `nodefs`, and what it reserves for the system.
+pub(crate) fn withheld_storage(node: &Node) -> Option<i64> {
+    let NodeStatus { capacity, allocatable, .. } = node.status.as_ref()?;
+    let [capacity, allocatable] = [capacity, allocatable]
+        .map(|all| quantity::nano(&all.as_ref()?.get("ephemeral-storage")?.0));
+    let withheld = capacity?.checked_sub(allocatable?)?.checked_mul(100)?;
+    i64::try_from((withheld + capacity? / 2).checked_div(capacity?)?).ok()
 }
 
 pub(crate) fn is_cordoned(node: &Node) -> bool {

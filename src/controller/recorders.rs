@@ -1,21 +1,23 @@
 //! Continuous backups into object stores. The controller records them, because agents read no
 //! Secrets.
 //!
-//! Each replica does, so that neither a failover nor an upgrade interrupts the recording. A revision
-//! is the same for both, and so their segments may overlap.
+//! Each replica does, so that neither a failover nor an upgrade interrupts the recording. The one
+//! without the Lease stores only what the other has missed.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd_operator_backup::history::{Notice, Recorder, State};
-use etcd_operator_backup::{Bucket, Error, NoLimit, Request};
+use etcd_operator_backup::history::{Notice, Recorder, Source, State};
+use etcd_operator_backup::{Bucket, Error, Request};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
-use futures::FutureExt as _;
 use futures::future::try_join_all;
+use futures::{FutureExt as _, TryFutureExt as _};
 use tokio::task::JoinHandle;
+
+use crate::lease::Claim;
 
 /// The recorders of this process, by the name of their EtcdBackup. Dropping this stops them.
 #[derive(Default)]
@@ -60,36 +62,29 @@ impl Recorders {
     }
 
     /// Starts a recorder, unless it runs with this configuration.
-    pub(crate) fn ensure(&self, config: Config) -> Result<(), Error> {
+    pub(crate) fn ensure(&self, config: Config, lease: &Claim) -> Result<(), Error> {
         let (mut all, name) = (self.all(), config.request.backup.clone());
         if all.get(&name).is_some_and(|running| running.config == config) {
             return Ok(());
         }
-        let (store, state) = (config.bucket.store()?, Arc::new(State::new(clock::now())));
-        let (own, shared) = (config.clone(), Arc::clone(&state));
+        let (store, state) = (config.bucket.store()?, Arc::new(State::new(None)));
+        let (own, shared, lease) = (config.clone(), Arc::clone(&state), lease.clone());
         let task = tokio::spawn(async move {
             let Config { endpoints, tls, request, window, .. } = &own;
             let connect = || {
-                let clients = endpoints.iter().map(|url| EtcdClient::new(url, tls));
+                let source = |client| Arc::new(client) as Arc<dyn Source>;
+                let clients = endpoints.iter().map(|url| EtcdClient::new(url, tls).map_ok(source));
                 try_join_all(Vec::from_iter(clients)).map(|clients| Ok(clients?)).boxed()
             };
             let notify = |notice: Notice<'_>| match notice {
                 Notice::Stored(_) => {}
                 _ => tracing::info!(backup = request.backup, %notice, "continuous backup"),
             };
-            let (store, space, state, window) = (&store, &NoLimit, &*shared, *window);
+            let (store, state, window, is_standby) =
+                (&store, &*shared, *window, &|| !lease.is_held());
             let (connect, notify, clock) = (&connect, &notify, clock::now);
-            let recorder = Recorder {
-                connect,
-                store,
-                space,
-                budget: space,
-                request,
-                window,
-                clock,
-                state,
-                notify,
-            };
+            let recorder =
+                Recorder { connect, store, is_standby, request, window, clock, state, notify };
             recorder.run_forever().await
         });
         all.insert(name, Running { config, state, task });

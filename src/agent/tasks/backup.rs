@@ -10,32 +10,49 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{BackupReport, BackupRequest, BackupTaken, OrderSpec};
+use etcd_operator_backup::history::State;
 use etcd_operator_backup::{
-    self as backup, BackupSpace, DiskReserve, FailureReason, Owner, Retention, Store,
+    self as backup, BackupSpace, DiskReserve, FailureReason, Owner, Retention, SpaceCheck, Store,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
 use etcd_operator_etcd::dial::Endpoint;
 
 use super::error::TaskError;
+use super::recording::Recorders;
 use crate::context::MemberContext;
 use crate::host::files;
 use crate::task::Task;
 
 /// Starts the first request that has no report, and returns the reports of the others.
-pub(crate) fn reconcile(context: &MemberContext, task: &Task<BackupReport>) -> Vec<BackupReport> {
+pub(crate) fn reconcile(
+    context: &MemberContext,
+    task: &Task<BackupReport>,
+    recorders: &Recorders,
+) -> Vec<BackupReport> {
     let task_id = |request: &BackupRequest| format!("{}/{}", request.name, request.id);
+    // Only the recorder knows how much room the snapshot of a continuous backup has.
+    let is_starting = |request: &BackupRequest| {
+        context.member.spec.recordings.iter().any(|it| it.name == request.name)
+            && !recorders.state(&request.name).is_some_and(|state| state.is_listed())
+    };
     let (mut reports, mut next) = (Vec::new(), None);
     for request in &context.member.spec.backups {
         let mut reported = context.reported().flat_map(|status| &status.backups);
         let finished = task.outcome(&task_id(request)).and_then(Result::ok);
         match finished.or_else(|| reported.find(|report| report.is_of(request)).cloned()) {
             Some(report) => reports.push(report),
+            None if is_starting(request) => {}
             None => next = next.or(Some(request)),
         }
     }
     if let Some((request, seat)) = next.zip(context.active_seat()) {
-        let work = run(context.clone(), seat.order.clone(), request.clone());
+        let work = run(
+            context.clone(),
+            seat.order.clone(),
+            request.clone(),
+            recorders.state(&request.name),
+        );
         task.run(context, &task_id(request), work);
     }
     reports
@@ -46,9 +63,11 @@ async fn run(
     context: MemberContext,
     order: OrderSpec,
     request: BackupRequest,
+    recorder: Option<Arc<State>>,
 ) -> Result<BackupReport, Infallible> {
     let _lock = context.agent.backup_lock.lock().await;
-    let (taken, reason, message) = match take(&context, &order, &request).await {
+    let (taken, reason, message) = match take(&context, &order, &request, recorder.as_deref()).await
+    {
         Ok(taken) => (Some(taken), String::new(), String::new()),
         Err(error) => {
             let reason = match &error {
@@ -68,6 +87,7 @@ async fn take(
     context: &MemberContext,
     order: &OrderSpec,
     request: &BackupRequest,
+    recorder: Option<&State>,
 ) -> Result<BackupTaken, TaskError> {
     let dir = context.paths().backups().join(&request.name);
     files::make_dir(&dir, 0o700)?;
@@ -84,10 +104,14 @@ async fn take(
         ..describe(context, order, &request.name, &request.cluster_uid)
     };
     let reserve = BackupSpace(DiskReserve::new(dir, context.args().backup_reserve));
+    let budget = recorder.map(State::snapshot_space);
+    let space = budget.as_ref().map_or(&reserve as &dyn SpaceCheck, |it| it);
     let progress = backup::Progress::default();
-    let take = || backup::take(client.as_ref(), &store, &reserve, &run, clock::now(), &progress);
+    let take = || backup::take(client.as_ref(), &store, space, &run, clock::now(), &progress);
     let mut taken = take().await;
-    if taken.as_ref().is_err_and(|error| error.reason() == FailureReason::NoRoom) {
+    if recorder.is_none()
+        && taken.as_ref().is_err_and(|error| error.reason() == FailureReason::NoRoom)
+    {
         // The retention may have been lowered, and pruning may be the only way to free space.
         backup::prune(&store, owner, retention, None, clock::now()).await?;
         taken = take().await;

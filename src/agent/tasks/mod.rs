@@ -6,6 +6,7 @@ pub(crate) mod backup;
 pub(crate) mod backup_owner;
 pub(crate) mod drill;
 mod error;
+pub(crate) mod former;
 pub(crate) mod preflight;
 pub(crate) mod recording;
 pub(crate) mod restore;

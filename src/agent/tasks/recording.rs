@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use etcd_operator_api::backup::{Recording, RecordingRequest};
 use etcd_operator_api::member::BackupReport;
-use etcd_operator_backup::history::{Notice, Recorder, State};
-use etcd_operator_backup::{BackupSpace, DiskReserve, Error, Request, Store};
+use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State};
+use etcd_operator_backup::{DiskReserve, Error, Request, Store};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use futures::FutureExt as _;
@@ -31,6 +31,9 @@ struct Config {
     request: Request,
     client_url: String,
     window: Duration,
+    cap: Cap,
+    /// The percentage of the file system below which the kubelet evicts pods.
+    threshold: u64,
 }
 
 struct Running {
@@ -48,6 +51,10 @@ impl Drop for Running {
 }
 
 impl Recorders {
+    pub(super) fn state(&self, backup: &str) -> Option<Arc<State>> {
+        self.0.get(backup).map(|running| Arc::clone(&running.state))
+    }
+
     /// Starts and stops recorders, and returns `status.recordings`. `backups` belongs to the same
     /// status, which therefore never has both a new snapshot and the request for it.
     pub(crate) fn reconcile(
@@ -79,12 +86,17 @@ impl Recorders {
 
 fn last_report(context: &MemberContext, name: String) -> Recording {
     let mut reported = context.reported().flat_map(|status| &status.recordings);
-    reported.find(|it| it.name == name).cloned().unwrap_or_else(|| Recording {
+    let last = reported.find(|it| it.name == name && !it.is_former());
+    last.cloned().unwrap_or_else(|| blank_report(context, name))
+}
+
+pub(super) fn blank_report(context: &MemberContext, name: String) -> Recording {
+    Recording {
         node: context.member.spec.node_name.clone(),
         path: context.node_paths().backups().join(&name).to_string_lossy().into_owned(),
         name,
         ..Recording::default()
-    })
+    }
 }
 
 fn config(context: &MemberContext, request: &RecordingRequest) -> Option<Config> {
@@ -93,26 +105,36 @@ fn config(context: &MemberContext, request: &RecordingRequest) -> Option<Config>
         request: super::backup::describe(context, order, &request.name, &request.cluster_uid),
         client_url: order.client_url.clone(),
         window: Duration::from_secs(request.window_seconds.unsigned_abs()),
+        cap: request.size_limit.map_or(Cap::Tenth, |bytes| Cap::Bytes(bytes.unsigned_abs())),
+        threshold: threshold(context.args().backup_reserve, request.eviction_percent),
     })
+}
+
+/// A reserve that the administrator has set wins over what the Node suggests.
+fn threshold(reserve: u64, of_node: Option<i64>) -> u64 {
+    match reserve {
+        DiskReserve::PERCENT => {
+            of_node.map_or(DiskReserve::EVICTION_PERCENT, |it| it.unsigned_abs().min(100))
+        }
+        _ => reserve,
+    }
 }
 
 fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
     let dir = context.paths().backups().join(&config.request.backup);
     files::make_dir(&dir, 0o700)?;
     let store = Store::directory(&dir).map_err(|error| Problem::node_files(error.to_string()))?;
-    let percent = context.args().backup_reserve;
-    let budget = BackupSpace(DiskReserve::new(dir.clone(), percent));
-    let space = DiskReserve::new(dir, percent.min(DiskReserve::EVICTION_PERCENT));
-    let state = Arc::new(State::new(clock::now()));
+    let budget = Budget::new(config.cap, DiskReserve::new(dir, config.threshold));
+    let state = Arc::new(State::new(Some(budget)));
     let (own, shared, pki) = (config.clone(), Arc::clone(&state), context.paths().pki());
     let task = context.agent.spawn(async move {
-        let Config { request, client_url, window } = &own;
+        let Config { request, client_url, window, .. } = &own;
         let connect = || {
             let tls = Tls::read(&pki);
             async move {
                 let tls =
                     tls.map_err(|it| Error::Source(format!("no client certificate: {it}")))?;
-                Ok(vec![EtcdClient::new(client_url, &tls).await?])
+                Ok(vec![Arc::new(EtcdClient::new(client_url, &tls).await?) as Arc<dyn Source>])
             }
             .boxed()
         };
@@ -120,19 +142,10 @@ fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
             Notice::Stored(_) => {}
             _ => tracing::info!(backup = request.backup, %notice, "continuous backup"),
         };
-        let (store, space, state, window) = (&store, &space, &*shared, *window);
+        let (store, state, window, is_standby) = (&store, &*shared, *window, &|| false);
         let (connect, notify, clock) = (&connect, &notify, clock::now);
-        let recorder = Recorder {
-            connect,
-            store,
-            space,
-            budget: &budget,
-            request,
-            window,
-            clock,
-            state,
-            notify,
-        };
+        let recorder =
+            Recorder { connect, store, is_standby, request, window, clock, state, notify };
         let _: Infallible = recorder.run_forever().await;
     });
     Ok(Running { config, state, task, announced: String::new() })

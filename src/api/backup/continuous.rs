@@ -7,16 +7,32 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::quantity;
+
 /// Options of a continuous backup.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, KubeSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Continuous {
     /// How far back every moment stays restorable, in seconds, from 600 to 2678400 (31 days).
-    /// Defaults to 86400. On nodes the window is shorter while disk space is low.
+    /// Defaults to 86400. On nodes the window is shorter if it does not fit into `sizeLimit`.
     #[serde(default = "default_window")]
     #[x_kube(validation = Rule::new("self >= 600 && self <= 2678400")
         .message("spec.continuous.windowInSecond: must be 600 to 2678400; a day is 86400"))]
     pub window_in_second: i64,
+    /// Most disk space that the copy on each node may use, in bytes or as a quantity such as `5Gi`;
+    /// at least 16Mi. Defaults to a tenth of the node's file system. A copy uses less while the
+    /// disk is nearly full. Not allowed in an object store.
+    #[serde(
+        default,
+        skip_serializing_if = "Option::is_none",
+        deserialize_with = "quantity::deserialize_bytes"
+    )]
+    #[schemars(schema_with = "quantity::bytes_schema")]
+    #[x_kube(validation = Rule::new("type(self) == int ? self >= 16777216 : self.size() <= 32 && \
+            isQuantity(self) && !quantity(self).isLessThan(quantity('16Mi')) && \
+            !quantity(self).isGreaterThan(quantity('1Pi'))")
+        .message("spec.continuous.sizeLimit: must be a quantity from 16Mi to 1Pi, such as 5Gi"))]
+    pub size_limit: Option<i64>,
 }
 
 fn default_window() -> i64 {
@@ -34,6 +50,27 @@ pub struct RecordingRequest {
     /// The `metadata.uid` of the EtcdCluster.
     #[serde(rename = "clusterUID")]
     pub cluster_uid: String,
+    /// Most disk space that the copy may use, in bytes. Defaults to a tenth of the file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub size_limit: Option<i64>,
+    /// Percentage of its ephemeral storage that the Node does not count as allocatable, which
+    /// includes the kubelet's eviction threshold. Set only if it exceeds the default threshold.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub eviction_percent: Option<i64>,
+}
+
+/// Request to report the copy of a continuous backup that a node no longer records, if it has one.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerRecording {
+    /// Name of the EtcdBackup.
+    pub name: String,
+    /// The `metadata.uid` of the EtcdCluster.
+    #[serde(rename = "clusterUID")]
+    pub cluster_uid: String,
+    /// The revisions up to this one have left the window. A copy without later ones is deleted.
+    #[serde(default)]
+    pub expired_revision: i64,
 }
 
 /// State of one copy of a continuous backup. While nothing but its end and its size change, it is
@@ -60,6 +97,12 @@ pub struct Recording {
     /// Size of the snapshots and of the changes in bytes.
     #[serde(default)]
     pub bytes: i64,
+    /// Most bytes that a copy on a node may ever use: `sizeLimit`, or a tenth of the file system.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cap_bytes: Option<i64>,
+    /// Bytes that it may use now. That is less than `capBytes` while the disk is nearly full.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limit_bytes: Option<i64>,
     /// Whether a new snapshot is due.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_snapshot: bool,
@@ -69,7 +112,10 @@ pub struct Recording {
     /// Machine-readable reason why changes are not being stored, in CamelCase.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
-    /// Human-readable explanation of that failure, or of a failure to merge or delete old changes.
+    /// Machine-readable reason why old changes cannot be deleted, in CamelCase.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub prune_reason: String,
+    /// Human-readable explanation of those failures, or of a failure to list or merge the changes.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
 }
@@ -91,6 +137,15 @@ pub struct RestorableWindow {
 impl Recording {
     /// How often an unchanged recording is reported.
     pub const HEARTBEAT: Duration = Duration::from_secs(300);
+
+    /// The reason of a copy whose recorder has moved to another node.
+    pub const MOVED: &str = "RecorderMoved";
+
+    /// Whether it is only kept until it has left the window.
+    #[must_use]
+    pub fn is_former(&self) -> bool {
+        self.reason == Self::MOVED
+    }
 
     /// Whether its recorder has stopped reporting.
     #[must_use]

@@ -10,7 +10,7 @@ use super::kubeadm::KubeadmSpec;
 use super::preflight::PreflightSpec;
 use super::seat::Seat;
 use super::status::EtcdMemberStatus;
-use crate::backup::RecordingRequest;
+use crate::backup::{FormerRecording, RecordingRequest};
 use crate::relay::RelaySpec;
 use crate::serde_helpers::is_zero;
 
@@ -90,6 +90,9 @@ pub struct EtcdMemberSpec {
     /// Requests to record every change of the cluster on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recordings: Vec<RecordingRequest>,
+    /// The continuous backups that other nodes record.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_recordings: Vec<FormerRecording>,
     /// Public keys of age to which backups, recordings and snapshots on this node are encrypted.
     /// It is updated with each such request.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

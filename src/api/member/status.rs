@@ -84,7 +84,8 @@ pub struct EtcdMemberStatus {
     /// Results of the backups requested in `spec.backups`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<BackupReport>,
-    /// State of the continuous backups requested in `spec.recordings`.
+    /// State of the continuous backups requested in `spec.recordings`, and of the copies that the
+    /// node has of those in `spec.formerRecordings`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recordings: Vec<crate::backup::Recording>,
     /// Progress of the restore requested in `spec.restore`.

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_types::Timestamp;
+use futures::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -20,6 +21,8 @@ use crate::space::DiskReserve;
 use crate::store::Store;
 
 const DIRECTORY: &str = "bundles";
+/// A chain may have thousands of segments, each of up to 8 MiB.
+const CONCURRENT_READS: usize = 4;
 /// Longer than a restore may take.
 const LIFETIME: Duration = Duration::from_secs(2 * 3600);
 
@@ -55,13 +58,15 @@ impl Chain {
         let mut out = store.object_writer(&name);
         let written = async {
             let mut part = serde_json::to_vec(&head).map_err(|it| failed(it.into()))?.into();
-            let mut rest = head.segments.iter();
+            let read = |name: String| async move { store.get(&name).await };
+            let mut rest =
+                futures::stream::iter(head.segments).map(read).buffered(CONCURRENT_READS);
             loop {
                 let bytes: &bytes::Bytes = &part;
                 out.write_u64(bytes.len() as u64).await.map_err(failed)?;
                 out.write_all(bytes).await.map_err(failed)?;
-                let Some(next) = rest.next() else { return Ok::<(), Error>(()) };
-                part = store.get(next).await?;
+                let Some(next) = rest.try_next().await? else { return Ok::<(), Error>(()) };
+                part = next;
             }
         };
         if let Err(error) = written.await {
@@ -112,7 +117,8 @@ async fn part(bundle: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
 
 /// Removes the bundles that no node reads any more.
 pub(super) async fn prune(store: &Store, now: Timestamp) -> Result<(), Error> {
-    for (name, _) in store.objects_in(DIRECTORY).await? {
+    let mut objects = store.objects_in(DIRECTORY, "");
+    while let Some((name, _)) = objects.try_next().await? {
         let stored = name.rsplit('/').next().and_then(|millis| millis.parse().ok());
         if stored.is_some_and(|at| now.since(Timestamp::from_millis(at)) > LIFETIME) {
             store.delete(&name).await?;

@@ -9,12 +9,10 @@ use jiff::tz::TimeZone;
 
 use super::moment::Moment;
 use super::segment::{DIRECTORY, Segment, tag_of};
+use super::timeline::{LONGEST_PAUSE, reached, runs, timed_runs};
 use crate::error::Error;
-use crate::manifest::Manifest;
-use crate::store::{Backup, Listing, Store};
-
-/// After a longer interruption, the times of the revisions that were caught up with are unknown.
-pub(super) const LONGEST_PAUSE: Duration = Duration::from_secs(15);
+use crate::manifest::ClusterLineage;
+use crate::store::{Backup, Store};
 
 /// The backups and the segments of a store.
 #[derive(Debug, Default)]
@@ -25,6 +23,8 @@ pub struct Catalog {
     pub segments: BTreeMap<Segment, u64>,
     /// Why a manifest could not be read. Its backup is missing above, although it may be intact.
     pub unread: Option<Error>,
+    /// Whether the oldest segments are missing above, because there are too many.
+    pub(super) is_truncated: bool,
 }
 
 /// A time in which every moment can be restored.
@@ -76,68 +76,45 @@ impl Window {
     }
 }
 
-/// Joins segments in order as long as no revision is missing. Each run is described as one segment,
-/// and has its parts. With `pause`, a longer interruption ends a run too.
-pub(super) fn runs<'a>(
-    segments: impl IntoIterator<Item = &'a Segment>,
-    pause: Option<Duration>,
-) -> Vec<(Segment, Vec<&'a Segment>)> {
-    let mut all: Vec<(Segment, Vec<&Segment>)> = Vec::new();
-    for next in segments {
-        let joins = |run: &Segment| {
-            let is_prompt = pause.is_none_or(|pause| next.from.since(run.until) <= pause);
-            run.tag == next.tag && next.after <= run.last && is_prompt
-        };
-        match all.last_mut().filter(|(run, _)| joins(run)) {
-            Some((run, parts)) => {
-                run.last = run.last.max(next.last);
-                (run.from, run.until) = (run.from.min(next.from), run.until.max(next.until));
-                parts.push(next);
-            }
-            None => all.push((next.clone(), vec![next])),
-        }
-    }
-    all
-}
-
-/// The runs in which the time of each revision is known.
-pub(super) fn timed_runs<'a>(
-    segments: impl IntoIterator<Item = &'a Segment>,
-) -> Vec<(Segment, Vec<&'a Segment>)> {
-    runs(segments, Some(LONGEST_PAUSE))
-}
-
-/// A time by which a backup's revision had been reached. Its own is rounded down.
-pub(super) fn reached(backup: &Backup) -> Timestamp {
-    Timestamp::from_seconds(backup.manifest.taken.as_second() + 1)
-}
-
 impl Catalog {
-    /// Lists a store.
-    ///
-    /// # Errors
-    /// When it cannot be listed.
-    pub async fn of(store: &Store) -> Result<Self, Error> {
-        let parse = |(name, size): (String, u64)| Some((Segment::parse(&name)?, size));
-        let segments = store.objects_in(DIRECTORY).await?.into_iter().filter_map(parse).collect();
-        let Listing { backups, damaged, .. } = store.list().await?;
-        let mut errors = damaged.into_iter().map(|(_, error)| error);
-        Ok(Self { backups, segments, unread: errors.find(|it| matches!(it, Error::Store { .. })) })
+    /// Orders the backups by their lineage, and then by their revision. Times order only what has
+    /// nothing else in common.
+    pub(super) fn sort(&mut self) {
+        let (mut clusters, mut lineages) = (BTreeMap::new(), BTreeMap::new());
+        for Backup { manifest, .. } in &self.backups {
+            let of_cluster = clusters.entry(manifest.cluster_uid.clone()).or_insert(manifest.taken);
+            *of_cluster = manifest.taken.max(*of_cluster);
+            let of_lineage = lineages.entry(manifest.cluster_lineage()).or_insert(manifest.taken);
+            *of_lineage = manifest.taken.max(*of_lineage);
+        }
+        let recorded = self.recorded();
+        self.backups.sort_by_cached_key(|Backup { name, manifest }| {
+            let lineage = manifest.cluster_lineage();
+            let times =
+                (clusters.get(&lineage.cluster_uid), lineage.lineage, lineages.get(&lineage));
+            let revision = recorded.contains(&lineage).then_some(manifest.revision);
+            (times, lineage, revision, name.clone())
+        });
     }
 
-    /// Keeps the backups that are wanted, and the segments that may continue them.
-    #[must_use]
-    pub fn only(self, is_wanted: impl Fn(&Manifest) -> bool) -> Self {
-        let tags =
-            self.backups.iter().map(|it| &it.manifest).filter(|it| is_wanted(it)).map(tag_of);
-        let tags = BTreeSet::from_iter(tags);
-        self.with_tags(&tags)
+    /// The lineages of the backups, oldest first.
+    pub(super) fn lineages(&self) -> Vec<ClusterLineage> {
+        let mut all = Vec::from_iter(self.backups.iter().map(|it| it.manifest.cluster_lineage()));
+        all.dedup();
+        all
     }
 
-    pub(super) fn with_tags(mut self, tags: &BTreeSet<String>) -> Self {
-        self.backups.retain(|it| tags.contains(&tag_of(&it.manifest)));
-        self.segments.retain(|it, _| tags.contains(&it.tag));
-        self
+    /// The lineages that have segments. In the others, etcd may have been restored by hand to a
+    /// lower revision, which a recorder would have refused.
+    fn recorded(&self) -> BTreeSet<ClusterLineage> {
+        let all = self.backups.iter().map(|it| &it.manifest);
+        let recorded = all.filter(|it| self.segments_of(&tag_of(it)).next().is_some());
+        recorded.map(|it| it.cluster_lineage()).collect()
+    }
+
+    /// The size of the snapshots and the segments.
+    pub(super) fn bytes(&self) -> u64 {
+        self.backups.iter().map(|it| &it.manifest.bytes).chain(self.segments.values()).sum()
     }
 
     /// The backups with this tag, oldest first.
@@ -146,72 +123,86 @@ impl Catalog {
     }
 
     /// The segments with this tag, in order.
-    pub(super) fn segments_of(&self, tag: &str) -> impl DoubleEndedIterator<Item = &Segment> {
-        self.segments.keys().filter(move |it| it.tag == tag)
+    pub(super) fn segments_of(&self, tag: &str) -> impl Iterator<Item = &Segment> {
+        let (from, until) = (Timestamp::EPOCH, Timestamp::EPOCH);
+        let first =
+            Segment { tag: tag.into(), after: 0, last: 0, from, until, is_encrypted: false };
+        self.segments.range(first..).map(|(it, _)| it).take_while(move |it| it.tag == tag)
     }
 
-    /// The windows, the one that ends last at the end. A backup outside of all has one of its own.
+    /// The windows, oldest first. A backup outside of all has one of its own.
     #[must_use]
     pub fn windows(&self) -> Vec<Window> {
+        let snapshots = Vec::from_iter(self.backups.iter().map(|it| (tag_of(&it.manifest), it)));
         let mut all = Vec::new();
-        for (run, parts) in runs(self.segments.keys(), None) {
-            let is_inside = |it: &&Backup| (run.after..=run.last).contains(&it.manifest.revision);
-            let Some(base) = self.backups_of(&run.tag).find(is_inside) else { continue };
-            for (Segment { tag, after, last, from, until, .. }, _) in timed_runs(parts) {
-                let (first, from) = (after.max(base.manifest.revision), from.max(reached(base)));
-                all.extend((first <= last).then(|| Window {
-                    tag,
-                    first,
-                    last,
-                    from: from.min(until),
-                    until,
-                }));
+        for run in runs(self.segments.keys()) {
+            let revisions = run.whole.after..=run.whole.last;
+            let is_inside = |(tag, it): &&(String, &Backup)| {
+                *tag == run.whole.tag && revisions.contains(&it.manifest.revision)
+            };
+            let Some((_, base)) = snapshots.iter().find(is_inside) else { continue };
+            for timed in timed_runs(run.parts) {
+                let Segment { tag, after, last, from, until, .. } = timed.whole.clone();
+                let first = after.max(base.manifest.revision);
+                let from = if first == after { from } else { timed.time_of(first, reached(base)) };
+                all.extend(
+                    (first <= last).then_some((*base, Window { tag, first, last, from, until })),
+                );
             }
         }
-        for backup in &self.backups {
-            let (tag, first) = (tag_of(&backup.manifest), backup.manifest.revision);
-            if !all.iter().any(|it| it.tag == tag && (it.first..=it.last).contains(&first)) {
-                all.push(Window {
-                    tag,
-                    first,
-                    last: first,
-                    from: reached(backup),
-                    until: reached(backup),
-                });
+        for (tag, backup) in snapshots {
+            let (first, time) = (backup.manifest.revision, reached(backup));
+            if !all.iter().any(|(_, it)| it.tag == tag && (it.first..=it.last).contains(&first)) {
+                all.push((backup, Window { tag, first, last: first, from: time, until: time }));
             }
         }
-        all.sort_by_key(|window| (window.until, window.last));
-        all
+        let (lineages, recorded) = (self.lineages(), self.recorded());
+        all.sort_by_cached_key(|(base, window)| {
+            let lineage = base.manifest.cluster_lineage();
+            let revision = recorded.contains(&lineage).then_some(window.last);
+            (lineages.iter().position(|it| *it == lineage), revision, window.until, window.last)
+        });
+        all.into_iter().map(|(_, window)| window).collect()
     }
 
     /// The newest window with this moment.
     ///
     /// # Errors
-    /// When there is none, or two clusters have one. The text names the nearest ones.
+    /// When there is none, two clusters have one, or the clock showed that time twice. The text
+    /// names the nearest ones.
     pub fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
         let all = self.windows();
         let window = find(&all, moment, zone)?;
         let cluster =
             |it: &Window| self.backups_of(&it.tag).next().map(|it| &it.manifest.cluster_id);
-        // A cluster that was restored from this store onto other machines records into it too.
-        let is_rival = |it: &&Window| {
+        let rivals = all.iter().filter(|it| {
             let overlap = it.until.min(window.until).since(it.from.max(window.from));
-            overlap > LONGEST_PAUSE && it.distance(moment) == 0 && cluster(it) != cluster(&window)
-        };
-        match all.iter().find(is_rival) {
-            None => Ok(window),
-            Some(other) => {
+            overlap > LONGEST_PAUSE && it.distance(moment) == 0
+        });
+        for other in rivals {
+            let precedes = other.last <= window.first && other.first < window.last;
+            if precedes && cluster(other) == cluster(&window) && matches!(moment, Moment::Time(_)) {
+                return Err(Error::Config(format!(
+                    "the recorder's clock was set back, and showed that time twice: in {}, and in \
+                     {}; name a revision instead",
+                    other.describe(zone),
+                    window.describe(zone)
+                )));
+            }
+            // A cluster that was restored from this store onto other machines records into it too.
+            if cluster(other) != cluster(&window) {
                 let named = |it: &Window| {
                     format!("{} ({DIRECTORY}/{}-*)", cluster(it).map_or("", |id| id), it.tag)
                 };
-                Err(Error::Config(format!(
+                return Err(Error::Config(format!(
                     "the etcd clusters {} and {} have both recorded here at that time; remove the \
                      files of the wrong one from a copy, and use that",
                     named(&window),
                     named(other)
-                )))
+                )));
             }
         }
+        Ok(window)
     }
 
     /// The fewest segments with all revisions after one and up to another, if none is missing.
@@ -230,16 +221,17 @@ impl Catalog {
 /// Waits until the store has a moment, which may be only seconds old.
 ///
 /// # Errors
-/// As for [`Catalog::window_of`], once a recorder on a busy machine would have stored it.
+/// When no window has it, once a recorder on a busy machine would have stored it.
 pub async fn until_recorded(store: &Store, moment: Moment, zone: &TimeZone) -> Result<(), Error> {
     let started = tokio::time::Instant::now();
     loop {
-        match Catalog::of(store).await?.window_of(moment, zone) {
-            Err(_) if started.elapsed() < 2 * super::RECORDING_DELAY => {
-                tokio::time::sleep(Duration::from_millis(250)).await;
-            }
-            found => return found.map(drop),
+        let catalog = Catalog::of(store).await?;
+        // If the clock was set back, an older window may have the same time.
+        let has_arrived = catalog.windows().pop().is_some_and(|it| it.distance(moment) <= 0);
+        if has_arrived || started.elapsed() >= 2 * super::RECORDING_DELAY {
+            return find(&catalog.windows(), moment, zone).map(drop);
         }
+        tokio::time::sleep(Duration::from_millis(250)).await;
     }
 }
 

@@ -10,6 +10,7 @@ use super::chain::{Chain, Cut, Extracted};
 use super::fold::FoldError;
 use super::moment::Moment;
 use super::segment::{Segment, tag_of};
+use super::timeline::timed_runs;
 use crate::error::{Error, FailureReason};
 use crate::manifest::Manifest;
 use crate::plain::UnpackError;
@@ -112,7 +113,10 @@ impl Catalog {
     /// A revision that had been reached by this time, and the segments that were open then.
     fn known_at(&self, window: &Window, time: Timestamp) -> (i64, Vec<&Segment>) {
         let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
-        let started = self.segments_of(&window.tag).filter(overlaps).filter(|it| it.from <= time);
+        // The segments of another timed run may have the same times, by another clock.
+        let runs = timed_runs(self.segments_of(&window.tag)).into_iter();
+        let own = runs.filter(|it| (it.whole.last, it.whole.until) == (window.last, window.until));
+        let started = own.flat_map(|it| it.parts).filter(overlaps).filter(|it| it.from <= time);
         let (closed, open): (Vec<_>, Vec<_>) = started.partition(|it| it.until <= time);
         (closed.iter().map(|it| it.last).fold(window.first, i64::max).min(window.last), open)
     }

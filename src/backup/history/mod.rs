@@ -3,28 +3,39 @@
 //! A recorder stores every revision in segments, beside ordinary backups. A fold of a backup and the
 //! segments after it is a plain snapshot of any later revision.
 
+mod budget;
 mod bundle;
 mod catalog;
 mod chain;
 mod extract;
 mod fold;
+mod former;
 mod kubernetes;
+mod listing;
+mod merge;
 mod moment;
 mod past;
+mod receive;
 mod record;
+mod report;
+mod retain;
 mod segment;
+mod source;
 mod state;
+mod timeline;
 mod upkeep;
+mod upload;
 
+pub use budget::{Budget, Cap};
 pub use catalog::{Catalog, Window, check_reported, until_recorded};
 pub use chain::{Chain, Extracted, Staged};
 pub use extract::{despite_merges, extract};
 pub use fold::FoldError;
+pub use former::former_copy;
 pub use jiff::tz::TimeZone;
 pub use moment::{Moment, local_zone};
 pub use past::{Answer, Change, Keys, Question};
 pub use record::{Connect, Notice, RECORDING_DELAY, Recorder};
-pub(crate) use segment::DIRECTORY;
 pub use segment::{Segment, verify};
-pub use state::State;
-pub use upkeep::SNAPSHOTS;
+pub use source::{Changes, Source};
+pub use state::{SNAPSHOTS, SnapshotSpace, State};

@@ -3,34 +3,37 @@
 //! A watch that lags stalls etcd's writes. So the watch never waits for the store: it is cancelled
 //! when the queue is full, and resumed from the last stored revision unless that is far behind.
 
-use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_etcd::client::{CALL_TIMEOUT, Changes, EtcdClient, Event, Revision};
+use etcd_operator_etcd::client::CALL_TIMEOUT;
 use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_types::{ClusterId, Timestamp};
-use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
-use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::catalog::Catalog;
-use super::segment::{self, Encoder, Entry, Lease, Segment};
+use super::listing::visit_from;
+use super::receive::{Open, Pending, next};
+use super::segment::{self, Segment};
+use super::source::{Changes, Source};
 use super::state::State;
+use super::timeline::is_step;
+use super::upload::End;
 use crate::encryption::{Cipher, check_recipients};
-use crate::error::{Error, FailureReason, from_io};
+use crate::error::{Error, FailureReason};
 use crate::manifest::{ClusterLineage, Name};
-use crate::space::SpaceCheck;
 use crate::store::Store;
 use crate::take::Request;
 
 /// A revision is stored within this time, which includes the lookups and the upload.
 pub const RECORDING_DELAY: Duration = Duration::from_secs(10);
 const SEGMENT_INTERVAL: Duration = Duration::from_secs(5);
-const SEGMENT_BYTES: usize = 4 << 20;
+/// A bucket charges for each object.
+const BUCKET_SEGMENT_INTERVAL: Duration = Duration::from_secs(8);
 /// The number of segments that may wait for the store.
 const QUEUE: usize = 4;
 /// From further behind, a new backup costs etcd less than a watch.
@@ -41,13 +44,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LONGEST_RETRY: Duration = Duration::from_secs(30);
 const RESTART_INTERVAL: Duration = Duration::from_secs(3);
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
-/// The TTL of a lease that has ended within seconds of its use.
-const SHORT_TTL: i64 = 60;
-const CACHED_LEASES: usize = 10_000;
 
 /// Creates new clients, so that each watch uses the current certificate.
-pub type Connect<'a> = dyn Fn() -> BoxFuture<'a, Result<Vec<EtcdClient>, Error>> + Sync + 'a;
+pub type Connect<'a> = dyn Fn() -> BoxFuture<'a, Result<Vec<Arc<dyn Source>>, Error>> + Sync + 'a;
 
 /// The continuous backup of one cluster into one store.
 pub struct Recorder<'a> {
@@ -55,17 +54,15 @@ pub struct Recorder<'a> {
     pub connect: &'a Connect<'a>,
     /// Where the segments and the backups go.
     pub store: &'a Store,
-    /// The space for segments. Without it, the recording stops.
-    pub space: &'a dyn SpaceCheck,
-    /// The space for snapshots, which may be less. If it is lacking for long, the window shrinks.
-    pub budget: &'a dyn SpaceCheck,
+    /// Whether another recorder is responsible for the same store at the moment.
+    pub is_standby: &'a (dyn Fn() -> bool + Sync),
     /// The cluster and the EtcdBackup, as its snapshots name them. Only those are pruned.
     pub request: &'a Request,
     /// How far back every moment stays restorable.
     pub window: Duration,
     /// The current time.
     pub clock: fn() -> Timestamp,
-    /// What it has stored.
+    /// What it has stored, and what it may store.
     pub state: &'a State,
     /// Is told what happens, but not of a failure that repeats.
     pub notify: &'a (dyn Fn(Notice<'_>) + Sync),
@@ -81,8 +78,10 @@ pub enum Notice<'a> {
     Stored(&'a Segment),
     /// It has taken a snapshot.
     BackedUp(&'a Name),
-    /// It has removed this snapshot to free space, so the window is shorter.
-    Shortened(&'a Name),
+    /// It has removed changes that were still in the window, with their snapshot if that is named.
+    Shortened(Option<&'a Name>),
+    /// It cannot list, merge or prune, and goes on recording.
+    UpkeepFailed(&'a str),
     /// Something has failed, and will be retried.
     Failed(&'a Error),
 }
@@ -97,27 +96,31 @@ impl fmt::Display for Notice<'_> {
             Self::Stored(segment) => write!(f, "stored {}", segment.name()),
             Self::BackedUp(name) => write!(f, "took the snapshot {}", name.data()),
             Self::Shortened(name) => {
-                write!(f, "removed {} to free space, so the window is shorter", name.data())
+                let what =
+                    name.map_or_else(|| "the changes since the last snapshot".into(), Name::data);
+                write!(f, "removed {what} to stay within its limit, so the window is shorter")
             }
+            Self::UpkeepFailed(why) => write!(f, "{why}; retrying"),
             Self::Failed(error) => write!(f, "{error}; retrying"),
         }
     }
 }
 
-/// The newest stored revision.
-#[derive(Clone, Default)]
-struct End {
-    revision: i64,
-    time: Timestamp,
-    /// Its events, if it was recorded and not just reached.
-    events: Option<Vec<Event>>,
+/// The lineage that is being recorded.
+pub(super) struct Recorded {
+    pub(super) lineage: ClusterLineage,
+    /// The tag of its segments.
+    pub(super) tag: String,
 }
 
-/// A segment that is not stored yet.
-struct Pending {
-    segment: Segment,
-    entries: Vec<Entry>,
-    bytes: usize,
+/// A watch that has just been opened.
+struct Resumed {
+    etcd: Arc<dyn Source>,
+    changes: Changes,
+    /// The revision after which it starts.
+    after: i64,
+    /// The cluster's revision.
+    current: i64,
 }
 
 /// Why a watch has ended.
@@ -157,21 +160,19 @@ impl Recorder<'_> {
     pub async fn run(&self) -> Result<Infallible, Error> {
         check_recipients(&self.request.recipients)?;
         let (_, cluster, _) = self.source(self.request.cluster_id).await?;
-        let tag = segment::tag(
-            &self.request.backup,
-            &ClusterLineage {
-                cluster_uid: self.request.cluster_uid.clone(),
-                cluster_id: cluster.to_string(),
-                lineage: self.request.lineage.max(1),
-            },
-            &self.request.recipients,
-        );
+        let lineage = ClusterLineage {
+            cluster_uid: self.request.cluster_uid.clone(),
+            cluster_id: cluster.to_string(),
+            lineage: self.request.lineage.max(1),
+        };
+        let tag = segment::tag(&self.request.backup, &lineage, &self.request.recipients);
         let mut end = self.stored_end(&tag).await?;
+        let recorded = &Recorded { lineage, tag };
         let record = async {
             let mut pause = RETRY_INTERVAL;
             loop {
                 let before = end.time;
-                let error = match self.watch(cluster, &tag, &mut end).await {
+                let error = match self.watch(cluster, recorded, &mut end).await {
                     Stop::Failed(error) => error,
                     Stop::Diverged(revision) => return revision,
                 };
@@ -188,7 +189,7 @@ impl Recorder<'_> {
                 "etcd does not have the revision {revision} that was recorded here, so it was \
                  restored or replaced; record it in another location"
             ))),
-            never = self.keep_up(&tag) => Ok(never),
+            never = self.keep_up(recorded) => Ok(never),
         }
     }
 
@@ -196,16 +197,17 @@ impl Recorder<'_> {
     pub(super) async fn source(
         &self,
         cluster: Option<ClusterId>,
-    ) -> Result<(EtcdClient, ClusterId, i64), Error> {
+    ) -> Result<(Arc<dyn Source>, ClusterId, i64), Error> {
         let probes = (self.connect)().await?.into_iter().map(|etcd| async move {
             let (status, (id, revision)) =
                 tokio::try_join!(etcd.status(PROBE_TIMEOUT), etcd.revision(PROBE_TIMEOUT))?;
             if cluster.is_some_and(|wanted| wanted != id) {
-                return Err(Error::Source(format!("{} belongs to cluster {id}", etcd.endpoint())));
+                return Err(Error::Source(format!("{} belongs to cluster {id}", etcd.url())));
             }
             if !status.corrupt_members().is_empty() {
                 return Err(Error::Corrupt("etcd has raised the alarm CORRUPT".into()));
             }
+            self.state.set_database(status.db_size);
             Ok((status.leader == Some(status.member_id), (etcd, id, revision)))
         });
         let all = join_all(probes).await.into_iter();
@@ -214,54 +216,66 @@ impl Recorder<'_> {
     }
 
     async fn stored_end(&self, tag: &str) -> Result<End, Error> {
-        let catalog = Catalog::of(self.store).await?;
-        let time = catalog.segments_of(tag).map(|it| it.until).max().unwrap_or_default();
-        let newest = catalog.segments_of(tag).max_by_key(|it| (it.last, it.last - it.after));
+        let snapshots = Catalog::of_snapshots(self.store).await?;
+        let mut revisions =
+            Vec::from_iter(snapshots.backups_of(tag).map(|it| it.manifest.revision));
+        revisions.sort_unstable();
+        // The newest snapshot may be ahead of the segments.
+        let (last_snapshot, listed_from) = (revisions.pop(), revisions.pop().unwrap_or(0));
+        let (mut newest, rank) = (None, |it: &Segment| (it.last, it.last - it.after));
+        let visit = |it: Segment| newest = newest.take().into_iter().chain([it]).max_by_key(rank);
+        visit_from(self.store, tag, listed_from, visit).await?;
         let Some(newest) = newest else {
             // The segments before a new snapshot are pruned.
-            let revision = catalog.backups_of(tag).next_back().map_or(0, |it| it.manifest.revision);
-            return Ok(End { revision, ..End::default() });
+            return Ok(End { revision: last_snapshot.unwrap_or(0), listed_from, ..End::default() });
         };
-        let mut events = None;
-        if !self.state.can_read(newest) {
-            self.state.resumed_unverified((self.clock)());
-            return Ok(End { revision: newest.last, time, events });
+        let mut end = End {
+            revision: newest.last,
+            time: newest.until,
+            events: None,
+            listed_from: newest.after,
+        };
+        if !self.state.with_copy(|copy| copy.can_read(&newest)) {
+            self.state
+                .resumed_unverified(snapshots.backups.into_iter().map(|it| it.name).collect());
+            return Ok(end);
         }
         let stored = self.store.get(&newest.name()).await?;
         let read = self.cipher().own.decrypt_bytes(&newest.name(), stored).and_then(|plain| {
-            segment::read(newest, &*plain, |entry| {
-                events = Some(entry.events);
+            segment::read(&newest, &*plain, |entry| {
+                end.events = Some(entry.events);
                 Ok(())
             })
         });
         if let Err(error) = read {
             self.tell(Notice::Failed(&error));
-            return Ok(End { time, ..End::default() });
+            return Ok(End { revision: 0, events: None, ..end });
         }
-        Ok(End { revision: newest.last, time, events })
+        Ok(end)
     }
 
     /// Records from one member until something fails.
-    async fn watch(&self, cluster: ClusterId, tag: &str, end: &mut End) -> Stop {
-        let (etcd, mut changes, after) = match self.resume(cluster, end).await {
-            Ok(resumed) => resumed,
-            Err(stop) => return stop,
-        };
-        let etcd = &etcd;
-        self.tell(Notice::Watching(etcd.endpoint(), after));
-        let from = (self.clock)().max(end.time);
-        let (tag, is_encrypted) = (tag.to_owned(), !self.request.recipients.is_empty());
-        let segment = Segment { tag, after, last: after, from, until: from, is_encrypted };
-        let (queue, mut queued) = mpsc::channel(QUEUE);
-        let receive = async move {
-            let mut open = Open {
-                pending: Pending { segment, entries: Vec::new(), bytes: 0 },
-                queue,
-                clock: self.clock,
+    async fn watch(&self, cluster: ClusterId, recorded: &Recorded, end: &mut End) -> Stop {
+        let Resumed { etcd, mut changes, after, current } =
+            match self.resume(cluster, recorded, end).await {
+                Ok(resumed) => resumed,
+                Err(stop) => return stop,
             };
+        let (etcd, now) = (&*etcd, (self.clock)());
+        self.tell(Notice::Watching(etcd.url(), after));
+        let from = if is_step(end.time, now) { now } else { now.max(end.time) };
+        let (tag, is_encrypted) = (recorded.tag.clone(), !self.request.recipients.is_empty());
+        let segment = Segment { tag, after, last: after, from, until: from, is_encrypted };
+        let interval =
+            if self.state.is_on_disk() { SEGMENT_INTERVAL } else { BUCKET_SEGMENT_INTERVAL };
+        let room = self.state.room().map_or(u64::MAX, |it| it.changes_per_snapshot());
+        let (queue, queued) = mpsc::channel(QUEUE);
+        let receive = async move {
+            let pending = Pending::new(segment);
+            let mut open = Open { pending, queue, clock: self.clock, opened_at: current, room };
             let Err(error) = tokio::select! {
-                ended = open.receive(etcd, &mut changes) => ended,
-                ended = probe(etcd) => ended,
+                ended = open.receive(etcd, &mut changes, interval) => ended,
+                ended = self.probe(etcd) => ended,
             };
             // The watch is closed before the queue has been stored.
             drop(changes);
@@ -271,197 +285,60 @@ impl Recorder<'_> {
             }
             error
         };
-        let upload = async {
-            let (mut ttls, mut is_first) = (HashMap::new(), true);
-            while let Some(mut pending) = queued.recv().await {
-                add_leases(etcd, &mut pending.entries, &mut ttls).await;
-                let stored = self.upload(pending, end).await;
-                // A snapshot may be needed, or space.
-                if std::mem::take(&mut is_first) || stored.is_err() {
-                    self.state.due.notify_one();
-                }
-                stored?;
-            }
-            Ok::<(), Error>(())
-        };
-        match tokio::try_join!(async { Ok(receive.await) }, upload) {
+        match tokio::try_join!(
+            async { Ok(receive.await) },
+            self.upload(etcd, recorded, queued, end)
+        ) {
             Ok((error, ())) | Err(error) => Stop::Failed(error),
         }
     }
 
-    /// Opens a watch, and returns the revision after which it starts.
     async fn resume(
         &self,
         cluster: ClusterId,
+        recorded: &Recorded,
         end: &End,
-    ) -> Result<(EtcdClient, Changes, i64), Stop> {
-        if let Err(error) = self.space.check(0) {
-            self.state.due.notify_one();
-            return Err(Error::NoSpace(error).into());
-        }
+    ) -> Result<Resumed, Stop> {
         let (etcd, _, current) = self.source(Some(cluster)).await?;
         if current < end.revision {
             return Err(Stop::Diverged(end.revision));
         }
+        self.make_room(recorded, 1).await?;
         if end.revision > 0 && current - end.revision <= LONGEST_CATCH_UP {
             // The last stored revision is read again. That shows whether it still exists, and is the same.
             let mut changes = etcd.changes(end.revision).await?;
             // Revision 1 has no event.
             if end.revision == 1 {
-                return Ok((etcd, changes, 1));
+                return Ok(Resumed { etcd, changes, after: 1, current });
             }
-            match timeout(CALL_TIMEOUT, changes.next()).await {
+            match timeout(CALL_TIMEOUT, next(&mut changes)).await {
                 Ok(Ok(first)) if first.number == end.revision => {
                     return match end.events.as_ref().is_none_or(|it| *it == first.events) {
-                        true => Ok((etcd, changes, end.revision)),
+                        true => Ok(Resumed { etcd, changes, after: end.revision, current }),
                         false => Err(Stop::Diverged(end.revision)),
                     };
                 }
-                Ok(Err(error)) if error.kind() != ErrorKind::Compacted => return Err(error.into()),
+                Ok(Err(Error::Etcd(error))) if error.kind() == ErrorKind::Compacted => {}
+                Ok(Err(error)) => return Err(error.into()),
                 // A compaction at that very revision may have removed its deletions.
-                Ok(Ok(_) | Err(_)) | Err(_) => {}
+                Ok(Ok(_)) | Err(_) => {}
             }
         }
         if end.revision > 0 && current > end.revision {
             self.tell(Notice::Gap(end.revision, current));
         }
         let changes = etcd.changes(current + 1).await?;
-        Ok((etcd, changes, current))
+        Ok(Resumed { etcd, changes, after: current, current })
+    }
+
+    async fn probe(&self, etcd: &dyn Source) -> Result<Infallible, Error> {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            self.state.set_database(etcd.status(CALL_TIMEOUT).await?.db_size);
+        }
     }
 
     pub(super) fn cipher(&self) -> &Cipher {
         self.state.cipher.get_or_init(|| Cipher::new(&self.request.recipients))
-    }
-
-    pub(super) async fn put(&self, segment: &Segment, compressed: Vec<u8>) -> Result<(), Error> {
-        let bytes = self.cipher().encrypt_bytes(compressed)?;
-        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
-        self.state.wrote(segment);
-        self.store.put(&segment.name(), bytes).await
-    }
-
-    async fn upload(
-        &self,
-        Pending { segment, entries, .. }: Pending,
-        end: &mut End,
-    ) -> Result<(), Error> {
-        let name = segment.clone();
-        let encoded = tokio::task::spawn_blocking(move || {
-            let mut encoder = Encoder::new(&name)?;
-            entries.iter().try_for_each(|entry| encoder.add(entry))?;
-            Ok((encoder.finish()?, entries.into_iter().next_back().map(|entry| entry.events)))
-        });
-        let encoded = encoded.await.map_err(std::io::Error::other).flatten();
-        let (bytes, events) =
-            encoded.map_err(|error| from_io("cannot compress a segment", &error))?;
-        self.put(&segment, bytes).await?;
-        let events = events.or(end.events.take().filter(|_| end.revision == segment.last));
-        *end = End { revision: segment.last, time: segment.until, events };
-        self.tell(Notice::Stored(&segment));
-        Ok(())
-    }
-}
-
-async fn probe(etcd: &EtcdClient) -> Result<Infallible, Error> {
-    loop {
-        sleep(PROBE_INTERVAL).await;
-        etcd.status(CALL_TIMEOUT).await?;
-    }
-}
-
-/// The segment that receives the revisions.
-struct Open {
-    pending: Pending,
-    queue: mpsc::Sender<Pending>,
-    clock: fn() -> Timestamp,
-}
-
-impl Open {
-    async fn receive(
-        &mut self,
-        etcd: &EtcdClient,
-        changes: &mut Changes,
-    ) -> Result<Infallible, Error> {
-        let mut pause = Duration::ZERO;
-        loop {
-            // Silence means that nothing has changed only if a quorum confirms the revision.
-            let mut confirm = std::pin::pin!(async move {
-                sleep(pause).await;
-                etcd.revision(CALL_TIMEOUT).await
-            });
-            let (_, current) = loop {
-                tokio::select! {
-                    revision = changes.next() => self.add(revision?)?,
-                    confirmed = &mut confirm => break confirmed?,
-                }
-            };
-            while self.pending.segment.last < current {
-                let silent =
-                    |_| Error::Source(format!("the watch of {} has stalled", etcd.endpoint()));
-                self.add(timeout(CALL_TIMEOUT, changes.next()).await.map_err(silent)??)?;
-            }
-            self.close()?;
-            pause = SEGMENT_INTERVAL;
-        }
-    }
-
-    fn add(&mut self, Revision { number, events }: Revision) -> Result<(), Error> {
-        let Pending { segment, entries, bytes } = &mut self.pending;
-        // Before etcd 3.5.22 and 3.6.2, a watch can lose or repeat events.
-        if number != segment.last + 1 {
-            let last = segment.last;
-            return Err(Error::Source(format!(
-                "the watch has sent revision {number} after {last}"
-            )));
-        }
-        (segment.last, segment.until) = (number, (self.clock)().max(segment.until));
-        let entry =
-            Entry { revision: number, time: segment.until.as_millis(), events, leases: Vec::new() };
-        *bytes += entry.encoded_len() + size_of::<Entry>() + size_of_val(&*entry.events);
-        entries.push(entry);
-        if *bytes < SEGMENT_BYTES {
-            return Ok(());
-        }
-        self.close()
-    }
-
-    fn close(&mut self) -> Result<(), Error> {
-        let slow = |_| Error::Store {
-            operation: "the watch was cancelled".into(),
-            message: "the store is too slow".into(),
-            reason: FailureReason::StoreUnavailable,
-        };
-        let slot = self.queue.try_reserve().map_err(slow)?;
-        let segment = &mut self.pending.segment;
-        segment.until = (self.clock)().max(segment.until);
-        let next = Segment { after: segment.last, from: segment.until, ..segment.clone() };
-        slot.send(std::mem::replace(
-            &mut self.pending,
-            Pending { segment: next, entries: Vec::new(), bytes: 0 },
-        ));
-        Ok(())
-    }
-}
-
-/// Adds the TTLs, which events lack, as far as etcd tells them quickly.
-async fn add_leases(etcd: &EtcdClient, entries: &mut [Entry], ttls: &mut HashMap<i64, i64>) {
-    if ttls.len() > CACHED_LEASES {
-        ttls.clear();
-    }
-    let ids = Vec::from_iter(entries.iter().map(|entry| BTreeSet::from_iter(entry.lease_ids())));
-    let new =
-        BTreeSet::from_iter(ids.iter().flatten().copied().filter(|id| !ttls.contains_key(id)));
-    let lookups =
-        new.into_iter().map(|id| async move { (id, etcd.granted_ttl(id, LOOKUP_TIMEOUT).await) });
-    let mut found = std::pin::pin!(
-        futures::stream::iter(lookups).buffer_unordered(8).take_until(sleep(LOOKUP_TIMEOUT))
-    );
-    while let Some((id, ttl)) = found.next().await {
-        ttls.extend(ttl.map(|ttl| (id, ttl.unwrap_or(SHORT_TTL))));
-    }
-    for (entry, ids) in entries.iter_mut().zip(ids) {
-        entry
-            .leases
-            .extend(ids.into_iter().filter_map(|id| Some(Lease { id, ttl: *ttls.get(&id)? })));
     }
 }

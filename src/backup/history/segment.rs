@@ -19,7 +19,7 @@ use crate::stream::WINDOW_LOG;
 use crate::take::LEVEL;
 
 /// The directory of the segments in a store. Earlier releases do not look into it.
-pub(crate) const DIRECTORY: &str = "history";
+pub(super) const DIRECTORY: &str = "history";
 const SUFFIX: &str = ".log.zst";
 /// Formats 1 and 2 have no segments.
 const FORMAT: u32 = 3;

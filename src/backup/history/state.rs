@@ -1,93 +1,104 @@
-//! What a recorder has stored, for its owner to report.
+//! What a recorder knows of its copy, and what its owner reports.
+//!
+//! All durations here are measured on the monotonic clock.
 
-use std::collections::BTreeSet;
+mod snapshots;
+
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
-use etcd_operator_api::backup::{Recording, RestorableWindow};
+use etcd_operator_api::backup::Recording;
 use etcd_operator_types::Timestamp;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
-use super::catalog::{Catalog, LONGEST_PAUSE, Window};
+use self::snapshots::Snapshots;
+pub use self::snapshots::{SNAPSHOTS, SnapshotSpace};
+use super::budget::{Budget, Room, Shortage};
+use super::catalog::Catalog;
 use super::record::Notice;
+use super::report::{Summary, if_news};
 use super::segment::Segment;
 use crate::encryption::Cipher;
-use crate::error::FailureReason;
+use crate::error::{Error, FailureReason};
+use crate::manifest::Name;
 
 /// A segment is last merged when its hour has passed.
 const MERGED_WITHIN: Duration = Duration::from_secs(2 * 3600);
-
 /// A member restarts within this time, and the recorder catches up.
 const TOLERATED_LAG: Duration = Duration::from_secs(30);
-const REPORTED_WINDOWS: usize = 20;
 
 /// The state that a recorder shares with its owner.
 pub struct State {
+    /// A bucket has none.
+    budget: Option<Budget>,
     known: Mutex<Known>,
     /// Starts a round of the upkeep.
     pub(super) due: Notify,
+    /// Held while the store is listed or pruned.
+    pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) cipher: OnceLock<Cipher>,
+}
+
+/// The objects of a copy.
+#[derive(Default)]
+pub(super) struct Copy {
+    /// The last listing, with what the recorder has added and removed since.
+    pub(super) catalog: Catalog,
+    /// The recent encrypted segments that this recorder has written. It cannot read others.
+    readable: BTreeMap<Segment, Instant>,
+}
+
+impl Copy {
+    pub(super) fn can_read(&self, segment: &Segment) -> bool {
+        !segment.is_encrypted || self.readable.contains_key(segment)
+    }
 }
 
 #[derive(Default)]
 struct Known {
+    copy: Copy,
+    is_listed: bool,
+    /// The segments that were stored during the listing that is in progress.
+    stored_meanwhile: Option<Vec<(Segment, u64)>>,
+    snapshots: Snapshots,
+    shortage: Shortage,
+    /// The last result of the budget.
+    room: Option<Room>,
+    summary: Option<Summary>,
+    is_shortened: bool,
     /// When the recorder started, or last stored a segment.
-    stored_at: Timestamp,
-    listed: Option<Listed>,
+    stored_at: Option<Instant>,
+    /// The revision and the time at which that segment ends.
+    end: Option<(i64, Timestamp)>,
     /// Why the last watch has ended, unless a segment was stored since.
     failure: Option<(FailureReason, String)>,
-    upkeep_failure: String,
-    needs_snapshot: bool,
-    /// The number of snapshots that the owner has announced.
-    announced: u64,
-    shortened_until: Timestamp,
-    /// Since when there has been too little space.
-    short_since: Option<Timestamp>,
-    /// The recent encrypted segments that this recorder has written. It cannot read others.
-    readable: BTreeSet<Segment>,
-    /// When it resumed after a segment that it could not compare with etcd's history.
-    unverified_at: Timestamp,
+    /// Why a deletion has failed since the last listing.
+    refusal: Option<(FailureReason, String)>,
+    /// How the last round of the upkeep has ended: its refusal, and what to tell the user.
+    upkeep: (Option<FailureReason>, String),
 }
 
-impl Known {
-    /// Whether the last window has ended, although segments are being stored.
-    fn is_after_gap(&self) -> bool {
-        let last = self.listed.as_ref().and_then(|listed| listed.windows.last());
-        last.is_some_and(|it| self.needs_snapshot && it.until < self.stored_at)
-    }
-}
-
-struct Listed {
-    windows: Vec<Window>,
-    snapshots: usize,
-    bytes: u64,
+/// A listing that is in progress.
+pub(super) struct Listing<'a> {
+    state: &'a State,
+    /// Whether it will show every snapshot that was written.
+    is_complete: bool,
 }
 
 impl State {
-    /// The state of a recorder that starts now.
+    /// The state of a recorder that starts now. A copy in a bucket has no budget.
     #[must_use]
-    pub fn new(now: Timestamp) -> Self {
-        let known = Mutex::new(Known { stored_at: now, ..Known::default() });
-        Self { known, due: Notify::new(), cipher: OnceLock::new() }
-    }
-
-    pub(super) fn wrote(&self, segment: &Segment) {
-        let readable = &mut self.known().readable;
-        readable.retain(|it| segment.until.since(it.until) < MERGED_WITHIN);
-        readable.extend(segment.is_encrypted.then(|| segment.clone()));
-    }
-
-    pub(super) fn resumed_unverified(&self, now: Timestamp) {
-        self.known().unverified_at = now;
-    }
-
-    /// etcd may have been restored by hand before this time, so an older snapshot is no base.
-    pub(super) fn unverified_at(&self) -> Timestamp {
-        self.known().unverified_at
-    }
-
-    pub(super) fn can_read(&self, segment: &Segment) -> bool {
-        !segment.is_encrypted || self.known().readable.contains(segment)
+    pub fn new(budget: Option<Budget>) -> Self {
+        let known = Mutex::new(Known { stored_at: Some(Instant::now()), ..Known::default() });
+        Self {
+            budget,
+            known,
+            due: Notify::new(),
+            turn: Default::default(),
+            cipher: OnceLock::new(),
+        }
     }
 
     fn known(&self) -> MutexGuard<'_, Known> {
@@ -95,56 +106,89 @@ impl State {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Whether the owner should take a snapshot.
+    pub(super) fn is_on_disk(&self) -> bool {
+        self.budget.is_some()
+    }
+
+    /// Whether the recorder knows what its copy has, and so how much room is left.
     #[must_use]
-    pub fn needs_snapshot(&self) -> bool {
-        self.known().needs_snapshot
+    pub fn is_listed(&self) -> bool {
+        self.known().is_listed
     }
 
-    /// Announces that the store has a new snapshot.
-    pub fn snapshot_taken(&self) {
+    pub(super) fn with_copy<T>(&self, work: impl FnOnce(&mut Copy) -> T) -> T {
+        work(&mut self.known().copy)
+    }
+
+    /// Measures the disk, and applies the budget.
+    pub(super) fn room(&self) -> Result<Room, Error> {
+        let disk = self.budget.as_ref().map(|budget| budget.disk.measure());
+        let disk = disk.transpose().map_err(Error::NoSpace)?;
         let mut known = self.known();
-        (known.needs_snapshot, known.announced) = (false, known.announced + 1);
-        self.due.notify_one();
+        let usage = known.snapshots.usage(&known.copy.catalog);
+        let Some((budget, disk)) = self.budget.as_ref().zip(disk) else {
+            return Ok(Room::unlimited(usage));
+        };
+        let room = budget.room(disk, usage, &mut known.shortage);
+        Ok(*known.room.insert(room))
     }
 
-    pub(super) fn announced(&self) -> u64 {
-        self.known().announced
-    }
-
-    /// Ignores a listing that is older than the last announced snapshot.
-    pub(super) fn listed(&self, announced: u64, own: &Catalog, needs_snapshot: bool) {
-        let bytes = own.backups.iter().map(|it| &it.manifest.bytes).chain(own.segments.values());
-        let mut windows = own.windows();
-        // A new snapshot may be ahead of the stored segments. The window before it is about to reach it.
-        if let [.., growing, snapshot] = &windows[..]
-            && growing.tag == snapshot.tag
-            && own.segments_of(&growing.tag).map(|it| it.last).max() == Some(growing.last)
-            && snapshot.from.since(growing.until) <= LONGEST_PAUSE
-        {
-            windows.pop();
-        }
-        let listed = Listed { windows, snapshots: own.backups.len(), bytes: bytes.sum() };
+    pub(super) fn begin_listing(&self) -> Listing<'_> {
         let mut known = self.known();
-        if known.announced == announced {
-            (known.listed, known.needs_snapshot) = (Some(listed), needs_snapshot);
+        known.stored_meanwhile = Some(Vec::new());
+        Listing { state: self, is_complete: !known.snapshots.is_writing() }
+    }
+
+    /// The other recorder lists and prunes the store, and its owner reports.
+    pub(super) fn stand_by(&self) {
+        let mut known = self.known();
+        (known.copy.catalog, known.is_listed) = (Catalog::default(), false);
+        (known.summary, known.refusal) = (None, None);
+    }
+
+    pub(super) fn wrote(&self, segment: &Segment, bytes: u64, is_standby: bool) {
+        let mut known = self.known();
+        if segment.is_encrypted {
+            known.copy.readable.retain(|_, written| written.elapsed() < MERGED_WITHIN);
+            known.copy.readable.insert(segment.clone(), Instant::now());
+        }
+        known.stored_meanwhile.iter_mut().for_each(|all| all.push((segment.clone(), bytes)));
+        if known.is_listed {
+            known.copy.catalog.segments.insert(segment.clone(), bytes);
+        }
+        // A standby that has taken over needs a listing, and the other way round.
+        if known.snapshots.count_changes(bytes) || known.is_listed == is_standby {
+            self.due.notify_one();
         }
     }
 
-    /// For how long there has been too little space.
-    pub(super) fn short_for(&self, is_short: bool, now: Timestamp) -> Duration {
-        let since = &mut self.known().short_since;
-        *since = since.or(Some(now)).filter(|_| is_short);
-        now.since(since.unwrap_or(now))
+    pub(super) fn pruned(&self, snapshot: Option<&Name>, is_early: bool) {
+        let mut known = self.known();
+        known.is_shortened = is_early || known.is_shortened && snapshot.is_none();
+        if self.budget.is_none() {
+            known.copy.catalog.backups.retain(|it| Some(&it.name) != snapshot);
+        }
     }
 
-    pub(super) fn shortened(&self, until: Timestamp) {
-        self.known().shortened_until = until;
+    pub(super) fn refuses_deletions(&self) -> bool {
+        self.known().refusal.is_some()
     }
 
-    /// Returns whether the failure, or its absence, is news.
-    pub(super) fn upkeep_failed(&self, failure: String) -> bool {
-        std::mem::replace(&mut self.known().upkeep_failure, failure.clone()) != failure
+    pub(super) fn deletion_failed(&self, error: &Error) {
+        let advice =
+            "old changes pile up until the operator may delete them, or a lifecycle rule does";
+        self.known().refusal = Some((error.reason(), format!("{error}; {advice}")));
+    }
+
+    /// Notes how a round has ended. Returns the text of a failure that is news.
+    pub(super) fn upkeep_failed(&self, failure: Option<&Error>) -> Option<String> {
+        let mut known = self.known();
+        let (reason, refusal) = known.refusal.clone().unzip();
+        let text = failure.map(Error::to_string).or(refusal).unwrap_or_default();
+        // The text of a refusal names another object each time.
+        let (last_reason, last_text) = std::mem::replace(&mut known.upkeep, (reason, text.clone()));
+        let is_news = reason != last_reason || failure.is_some() && text != last_text;
+        Some(text).filter(|text| is_news && !text.is_empty())
     }
 
     /// Returns whether the notice is news.
@@ -152,141 +196,94 @@ impl State {
         let mut known = self.known();
         match notice {
             Notice::Stored(segment) => {
-                (known.stored_at, known.failure) = (segment.until, None);
-                let last = known.listed.as_mut().and_then(|listed| listed.windows.last_mut());
-                last.into_iter().for_each(|window| extend(window, segment));
+                (known.stored_at, known.failure) = (Some(Instant::now()), None);
+                known.summary.iter_mut().for_each(|summary| summary.extend(segment));
+                // After an interruption there may be a new window, which may need a snapshot.
+                let last = known.end.replace((segment.last, segment.until));
+                if last != Some((segment.after, segment.from)) {
+                    self.due.notify_one();
+                }
             }
             Notice::Failed(error) => {
-                let failure = Some((error.reason(), error.to_string()));
-                return std::mem::replace(&mut known.failure, failure.clone()) != failure;
+                let (reason, text) = (error.reason(), error.to_string());
+                let last = known.failure.replace((reason, text.clone()));
+                // The numbers in a lack of room change all the time.
+                let is_same = |it: (_, String)| {
+                    it.0 == reason && (reason == FailureReason::NoRoom || it.1 == text)
+                };
+                return !last.is_some_and(is_same);
             }
             Notice::Watching(..) => return known.failure.is_none(),
-            Notice::Gap(..) | Notice::BackedUp(_) | Notice::Shortened(_) => {}
+            Notice::Gap(..)
+            | Notice::BackedUp(_)
+            | Notice::Shortened(_)
+            | Notice::UpkeepFailed(_) => {}
         }
         true
     }
 
     /// The report that follows `last`, which has at least the name and the place. It is `last`
-    /// itself unless there is news or a heartbeat is due, so that a steady state causes few writes.
+    /// itself unless there is news or a heartbeat is due.
     #[must_use]
     pub fn report(&self, last: &Recording, now: Timestamp) -> Recording {
         let known = self.known();
+        let bytes = |of: fn(Room) -> u64| known.room.and_then(|it| i64::try_from(of(it)).ok());
         let mut next = Recording {
             time: now.to_string(),
-            needs_snapshot: known.needs_snapshot,
-            shortened: now < known.shortened_until,
+            cap_bytes: bytes(|room| room.cap),
+            limit_bytes: bytes(|room| room.limit),
+            needs_snapshot: known.snapshots.is_needed,
+            shortened: known.is_shortened,
             reason: String::new(),
-            message: known.upkeep_failure.clone(),
+            prune_reason: known.upkeep.0.map(|it| it.to_string()).unwrap_or_default(),
+            message: known.upkeep.1.clone(),
             ..last.clone()
         };
-        if let Some(Listed { windows, snapshots, bytes }) = &known.listed {
-            let skipped = windows.len().saturating_sub(REPORTED_WINDOWS);
-            next.windows = windows.iter().skip(skipped).map(to_api).collect();
-            next.snapshots = i64::try_from(*snapshots).unwrap_or(i64::MAX);
-            next.bytes = i64::try_from(*bytes).unwrap_or(i64::MAX);
-        }
-        if now.since(known.stored_at) > TOLERATED_LAG {
+        known.summary.iter().for_each(|summary| summary.fill(&mut next));
+        if known.stored_at.is_some_and(|at| at.elapsed() > TOLERATED_LAG) {
             let hangs = || (FailureReason::StoreUnavailable, "the store does not respond".into());
             let (reason, message) = known.failure.clone().unwrap_or_else(hangs);
             (next.reason, next.message) = (reason.to_string(), message);
-        } else if known.is_after_gap() {
+        } else if known.snapshots.lacks_base && !next.windows.is_empty() {
             next.reason = FailureReason::NoSnapshot.to_string();
             next.message =
                 "the changes since a gap can be restored only once there is a new snapshot".into();
-        } else if known.listed.is_none() && !last.time.is_empty() {
+        } else if known.summary.is_none() && !last.time.is_empty() {
             return last.clone();
         }
-        let age = Timestamp::parse(&last.time).filter(|time| *time <= now).map(|it| now.since(it));
-        let is_fresh = age.is_some_and(|age| age < Recording::HEARTBEAT);
-        if is_fresh && essence(&next) == essence(last) { last.clone() } else { next }
+        if_news(last, next, now)
     }
 }
 
-fn extend(window: &mut Window, segment: &Segment) {
-    let is_prompt = segment.from.since(window.until) <= LONGEST_PAUSE;
-    if window.tag == segment.tag && segment.after <= window.last && is_prompt {
-        window.last = window.last.max(segment.last);
-        window.until = window.until.max(segment.until);
+impl Listing<'_> {
+    /// Replaces the catalog. Deletions that were refused may now be tried again.
+    pub(super) fn end(self, mut own: Catalog) {
+        let mut known = self.state.known();
+        own.segments.extend(known.stored_meanwhile.take().unwrap_or_default());
+        known.refusal = None;
+        self.replace(&mut known, own);
+    }
+
+    /// Replaces the snapshots, and keeps the segments that are known.
+    pub(super) fn end_with_snapshots(self, mut own: Catalog) {
+        let mut known = self.state.known();
+        let last = &mut known.copy.catalog;
+        (own.segments, own.is_truncated) = (std::mem::take(&mut last.segments), last.is_truncated);
+        own.sort();
+        self.replace(&mut known, own);
+    }
+
+    fn replace(&self, known: &mut Known, own: Catalog) {
+        known.snapshots.listed(&own, self.is_complete);
+        (known.copy.catalog, known.is_listed) = (own, true);
     }
 }
 
-fn to_api(window: &Window) -> RestorableWindow {
-    RestorableWindow {
-        from: window.from.to_string(),
-        until: window.until.to_string(),
-        first_revision: window.first,
-        last_revision: window.last,
+impl Drop for Listing<'_> {
+    fn drop(&mut self) {
+        self.state.known().stored_meanwhile = None;
     }
-}
-
-/// The part of a report whose change is news.
-fn essence(report: &Recording) -> impl PartialEq + use<'_> {
-    let starts = Vec::from_iter(report.windows.iter().map(|window| window.first_revision));
-    let flags = [report.needs_snapshot, report.shortened, report.message.is_empty()];
-    (starts, report.snapshots, flags, &report.reason)
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::error::Error;
-
-    fn at(seconds: i64) -> Timestamp {
-        Timestamp::from_seconds(seconds)
-    }
-
-    fn store(state: &State, second: i64) {
-        let (from, until) = (at(second - 5), at(second));
-        let segment = Segment {
-            is_encrypted: false,
-            tag: "a".into(),
-            after: second - 5,
-            last: second,
-            from,
-            until,
-        };
-        state.note(&Notice::Stored(&segment));
-    }
-
-    #[test]
-    fn a_steady_recorder_reports_only_its_heartbeat_and_a_stopped_one_reports_why() {
-        let state = State::new(at(1000));
-        let window = Window { tag: "a".into(), first: 1, last: 1000, from: at(1), until: at(1000) };
-        state.known().listed = Some(Listed { windows: vec![window], snapshots: 1, bytes: 1 });
-        let mut reports = vec![state.report(&Recording::default(), at(1000))];
-        for second in (1005..1500).step_by(5) {
-            match second {
-                ..=1400 => store(&state, second),
-                _ => drop(state.note(&Notice::Failed(&Error::Source(format!("at {second}"))))),
-            }
-            reports.push(state.report(reports.last().unwrap(), at(second)));
-        }
-        reports.dedup();
-        let shown = reports.iter().map(|it| (it.windows[0].last_revision, it.message.as_str()));
-        assert_eq!(Vec::from_iter(shown), [(1000, ""), (1300, ""), (1400, "at 1435")]);
-    }
-
-    #[test]
-    fn a_window_that_a_gap_has_ended_does_not_reach_the_present() {
-        let state = State::new(at(2000));
-        let window = Window { tag: "a".into(), first: 1, last: 1000, from: at(1), until: at(1000) };
-        store(&state, 2005);
-        state.listed(0, &Catalog::default(), true);
-        state.known().listed = Some(Listed { windows: vec![window], snapshots: 1, bytes: 1 });
-        assert_eq!(
-            state.report(&Recording::default(), at(2006)).times(at(2006)),
-            [(at(1), at(1000))]
-        );
-    }
-
-    #[test]
-    fn a_listing_from_before_a_snapshot_does_not_ask_for_another() {
-        let state = State::new(at(0));
-        let started = state.announced();
-        state.listed(started, &Catalog::default(), true);
-        assert!(state.needs_snapshot());
-        state.snapshot_taken();
-        state.listed(started, &Catalog::default(), true);
-        assert!(!state.needs_snapshot());
-    }
-}
+mod tests;

@@ -1,10 +1,11 @@
 //! `snapshot save`: takes a backup of a running member.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_backup::history::{Notice, Recorder, State};
+use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State};
 use etcd_operator_backup::{DiskReserve, Error, FailureReason, Request, Store, take};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
@@ -81,7 +82,7 @@ impl Save {
         let reserve = DiskReserve::new(self.dir.clone(), 1);
         if let Some(seconds) = self.continuous {
             let request = &Request { backup: "continuous".into(), id: "auto".into(), ..request };
-            return self.record(tls, &store, &reserve, request, Duration::from_secs(seconds)).await;
+            return self.record(tls, &store, reserve, request, Duration::from_secs(seconds)).await;
         }
         let mut failures = Vec::new();
         for url in self.endpoints() {
@@ -117,31 +118,25 @@ impl Save {
         &self,
         tls: Option<ClientConfig>,
         store: &Store,
-        space: &DiskReserve,
+        reserve: DiskReserve,
         request: &Request,
         window: Duration,
     ) -> Result<(), SnapshotError> {
         let mut clients = Vec::new();
         for url in self.endpoints() {
-            clients.push(EtcdClient::like_etcdctl(url, tls.clone()).await.map_err(Error::from)?);
+            let client = EtcdClient::like_etcdctl(url, tls.clone()).await.map_err(Error::from)?;
+            clients.push(Arc::new(client) as Arc<dyn Source>);
         }
         let connect = &|| std::future::ready(Ok(clients.clone())).boxed();
         let notify = &|notice: Notice<'_>| match notice {
             Notice::Stored(_) => {}
             _ => errln!("{notice}"),
         };
-        let (state, clock) = (&State::new(clock::now()), clock::now);
-        let recorder = Recorder {
-            connect,
-            store,
-            space,
-            budget: space,
-            request,
-            window,
-            clock,
-            state,
-            notify,
-        };
+        // The disk may be there for this alone, so only its free space limits the copy.
+        let state = &State::new(Some(Budget::new(Cap::Bytes(u64::MAX), reserve)));
+        let (is_standby, clock) = (&|| false, clock::now);
+        let recorder =
+            Recorder { connect, store, is_standby, request, window, clock, state, notify };
         tokio::select! {
             Err(error) = recorder.run() => Err(error.into()),
             never = recorder.take_snapshots() => match never {},

@@ -101,6 +101,7 @@ pub(super) async fn start_upload(
     let Some(order) = member.order() else { return Ok(false) };
     let bucket = backup.spec.bucket().ok_or(StoreError::NoBucket)?;
     let store = stores::open(context, &bucket).await?;
+    let store = if backup.spec.continuous.is_some() { store.newest_only() } else { store };
     let (dial, tls) = {
         let state = context.state(&backup.spec.cluster_name);
         let connections = &state.lock().await.connections;

@@ -3,12 +3,15 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use etcd_operator_api::backup::{Recording, RecordingRequest, StorageType};
+use etcd_operator_api::backup::{
+    FormerRecording, Recording, RecordingRequest, RestorableWindow, StorageType,
+};
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::Role;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdMemberSpec};
+use etcd_operator_backup::DiskReserve;
 use etcd_operator_client::clock;
-use etcd_operator_plan::backup::continuous::{self as plan, Voter};
+use etcd_operator_plan::backup::continuous::{self as plan, Copy, Voter};
 use etcd_operator_types::{NodeName, Timestamp};
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
@@ -17,6 +20,7 @@ use super::status::{BackupReason, Failure};
 use super::{Watched, apply, observe};
 use crate::context::Context;
 use crate::error::Result;
+use crate::nodes;
 use crate::objects::{MemberExt as _, clusters, list_readable, members};
 use crate::recorders::Config;
 use crate::stores::{self, StoreError};
@@ -58,7 +62,14 @@ pub(super) async fn sync(
     let members = members::list(context, &backup.spec.cluster_name).await?;
     let (name, cluster_uid) = (backup.name_any(), cluster.uid().unwrap_or_default());
     let Some(bucket) = backup.spec.bucket() else {
-        let request = RecordingRequest { name, window_seconds: seconds, cluster_uid };
+        let size_limit = backup.spec.continuous.as_ref().and_then(|it| it.size_limit);
+        let request = RecordingRequest {
+            name,
+            window_seconds: seconds,
+            cluster_uid,
+            size_limit,
+            eviction_percent: None,
+        };
         return on_nodes(context, backup, &cluster, &members, &request, now).await;
     };
     let last = reported.iter().find(|it| it.path == bucket.url()).cloned();
@@ -95,24 +106,69 @@ async fn on_nodes(
     let states = cluster.status.iter().flat_map(|status| &status.member_states);
     let voters = Vec::from_iter(states.filter_map(voter));
     let chosen = plan::recorders(&voters, observe::copies(backup));
-    let mut reports = Vec::new();
-    for member in members {
+    let is_chosen = |member: &&EtcdMember| {
         let has_request = member.spec.recordings.iter().any(|it| it.name == request.name);
         // A status without voters says nothing about the nodes.
-        let is_chosen = member.spec.role == Role::Member
-            && (chosen.contains(&member.node()) || (voters.is_empty() && has_request));
+        chosen.contains(&member.node()) || (voters.is_empty() && has_request)
+    };
+    let on_nodes = members.iter().filter(|member| member.spec.role != Role::Boot);
+    let (recorders, others): (Vec<_>, Vec<_>) =
+        on_nodes.partition(|it| it.spec.role == Role::Member && is_chosen(it));
+    let nodes = context.nodes.of(cluster, members, None, &mut None).await?;
+    let mut reports = Vec::new();
+    for member in recorders {
+        let node = nodes.iter().find(|node| node.name_any() == member.spec.node_name);
+        let eviction_percent = node.and_then(nodes::withheld_storage);
+        let eviction_percent =
+            eviction_percent.filter(|it| it.unsigned_abs() > DiskReserve::EVICTION_PERCENT);
         let edit = |spec: &mut EtcdMemberSpec| {
-            spec.recordings.retain(|other| other.name != request.name);
-            spec.recordings.extend(is_chosen.then(|| request.clone()));
-            if is_chosen {
-                spec.recipients = cluster.spec.recipients();
-            }
+            withdraw(spec, &request.name);
+            spec.recordings.push(RecordingRequest { eviction_percent, ..request.clone() });
             spec.recordings.sort_by(|a, b| a.name.cmp(&b.name));
+            spec.recipients = cluster.spec.recipients();
         };
         members::change(context, member, edit).await?;
-        reports.extend(observe::recording(member, &request.name).filter(|_| is_chosen).cloned());
+        reports.extend(
+            observe::recording(member, &request.name).filter(|it| !it.is_former()).cloned(),
+        );
+    }
+    let recorded = Vec::from_iter(reports.iter().map(to_copy));
+    for member in others {
+        let report = observe::recording(member, &request.name).filter(|it| it.is_former());
+        let window = Duration::from_secs(request.window_seconds.unsigned_abs());
+        let last = report.and_then(|it| it.windows.last()).map(|it| it.last_revision);
+        let former = FormerRecording {
+            name: request.name.clone(),
+            cluster_uid: request.cluster_uid.clone(),
+            expired_revision: last
+                .filter(|last| plan::has_expired(*last, &recorded, window))
+                .unwrap_or(0),
+        };
+        let edit = |spec: &mut EtcdMemberSpec| {
+            withdraw(spec, &request.name);
+            spec.former_recordings.push(former.clone());
+            spec.former_recordings.sort_by(|a, b| a.name.cmp(&b.name));
+        };
+        // Any node may have recorded once, and only its agent knows.
+        members::change(context, member, edit).await?;
+        reports.extend(report.filter(|_| !member.spec.node_gone).cloned());
     }
     Ok(reports)
+}
+
+fn withdraw(spec: &mut EtcdMemberSpec, name: &str) {
+    spec.recordings.retain(|it| it.name != name);
+    spec.former_recordings.retain(|it| it.name != name);
+}
+
+fn to_copy(report: &Recording) -> Copy {
+    let window = |it: &RestorableWindow| {
+        Some((it.first_revision, Timestamp::parse(&it.until)?.since(Timestamp::parse(&it.from)?)))
+    };
+    Copy {
+        windows: report.windows.iter().filter_map(window).collect(),
+        is_shortened: report.shortened,
+    }
 }
 
 /// Does nothing until the cluster's ID and its credentials are known.
@@ -140,7 +196,9 @@ async fn in_bucket(
     let Some(tls) = tls.filter(|_| request.cluster_id.is_some()) else { return Ok(()) };
     let endpoints = seated.iter().filter_map(|it| Some(it.order()?.client_url.clone())).collect();
     let window = Duration::from_secs(seconds.unsigned_abs());
-    Ok(context.recorders.ensure(Config { generation, bucket, endpoints, tls, request, window })?)
+    Ok(context
+        .recorders
+        .ensure(Config { generation, bucket, endpoints, tls, request, window }, &context.lease)?)
 }
 
 /// Stops the recorders that no EtcdBackup asks for. One that is deleted is not reconciled.
@@ -168,8 +226,10 @@ pub(super) async fn sweep(context: &Context, backups: Store<Watched>) {
 
 async fn withdraw_others(context: &Context, wanted: &BTreeSet<String>) -> Result<()> {
     for member in list_readable(&context.members(), "listing EtcdMembers").await? {
-        let edit =
-            |spec: &mut EtcdMemberSpec| spec.recordings.retain(|it| wanted.contains(&it.name));
+        let edit = |spec: &mut EtcdMemberSpec| {
+            spec.recordings.retain(|it| wanted.contains(&it.name));
+            spec.former_recordings.retain(|it| wanted.contains(&it.name));
+        };
         members::change(context, &member, edit).await?;
     }
     Ok(())

@@ -35,7 +35,14 @@ pub(crate) async fn serve(context: Arc<Context>) {
         let namespace = member.namespace().unwrap_or_default();
         let names = member.0.into_iter().flat_map(|member| {
             let recorded = member.spec.recordings.into_iter().map(|request| request.name);
-            member.spec.backups.into_iter().map(|request| request.name).chain(recorded)
+            let former = member.spec.former_recordings.into_iter().map(|request| request.name);
+            member
+                .spec
+                .backups
+                .into_iter()
+                .map(|request| request.name)
+                .chain(recorded)
+                .chain(former)
         });
         names.map(move |name| ObjectRef::<Watched>::new(&name).within(&namespace))
     };

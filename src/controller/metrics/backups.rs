@@ -23,7 +23,7 @@ struct Gauge {
     value: fn(&EtcdBackup) -> Option<f64>,
 }
 
-const GAUGES: [Gauge; 8] = [
+const GAUGES: [Gauge; 9] = [
     Gauge {
         name: "backup_last_success_timestamp_seconds",
         help: "Start time of the newest verified backup",
@@ -74,6 +74,17 @@ const GAUGES: [Gauge; 8] = [
         name: "backup_restorable_since_timestamp_seconds",
         help: "First moment that a continuous backup can restore",
         value: |backup| windows(backup, clock::now())?.first().map(|(from, _)| seconds_of(*from)),
+    },
+    Gauge {
+        name: "backup_unpruned_copies",
+        help: "Copies of a continuous backup in which old changes cannot be deleted",
+        value: |backup| {
+            backup.spec.continuous.as_ref().filter(|_| !backup.spec.suspend)?;
+            let copies = backup.status.iter().flat_map(|status| &status.recordings);
+            u32::try_from(copies.filter(|it| !it.prune_reason.is_empty()).count())
+                .ok()
+                .map(f64::from)
+        },
     },
 ];
 

@@ -53,6 +53,7 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
         preflight: None,
         backups: Vec::new(),
         recordings: Vec::new(),
+        former_recordings: Vec::new(),
         recipients: Vec::new(),
         restore: None,
         drill: None,

@@ -58,6 +58,8 @@ pub(super) async fn locations_on_nodes(
     if restore.spec.to.is_some() || !status.recordings.is_empty() {
         let (to, now) = (restore.spec.to.as_deref().unwrap_or_default(), clock::now());
         let moment = Moment::from_api(to).unwrap_or(Moment::Latest);
+        // A former copy ends long ago, whatever its node's clock showed.
+        status.recordings.retain(|copy| moment != Moment::Latest || !copy.is_former());
         // If no copy has the moment, an agent says which are nearest.
         status.recordings.sort_by_key(|copy| {
             let has_it = check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok();

@@ -23,7 +23,7 @@ pub(super) async fn catalog(
     let (uid, status) =
         (cluster.uid().unwrap_or_default(), cluster.status.clone().unwrap_or_default());
     let wants_another = restore.annotations().get(OVERRULE).is_some_and(|it| it == ANOTHER_CLUSTER);
-    Ok(Catalog::of(store).await?.only(|manifest| {
+    Catalog::only(store, |manifest| {
         let is_ancestor = manifest.lineage.max(1) < status.lineage;
         match manifest.cluster_uid == uid {
             true => {
@@ -32,7 +32,8 @@ pub(super) async fn catalog(
             }
             false => wants_another,
         }
-    }))
+    })
+    .await
 }
 
 /// Signs what a node needs to restore a moment.

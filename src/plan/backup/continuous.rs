@@ -1,4 +1,4 @@
-//! Which nodes record a continuous backup.
+//! Which nodes record a continuous backup, and when the copy on a former one has expired.
 
 use std::time::Duration;
 
@@ -35,6 +35,26 @@ pub fn recorders(voters: &[Voter], copies: usize) -> Vec<NodeName> {
     ranked.into_iter().take(copies).map(|(.., node)| node.clone()).collect()
 }
 
+/// A copy that is being recorded.
+#[derive(Clone, Debug)]
+pub struct Copy {
+    /// The first revision and the length of each time that it can restore.
+    pub windows: Vec<(i64, Duration)>,
+    /// Whether it has given up some of its window for lack of space.
+    pub is_shortened: bool,
+}
+
+/// Whether a revision has left the window: a copy has recorded a whole window since, or as much as
+/// it can hold. No clock is asked, because a step of it must not delete anything.
+#[must_use]
+pub fn has_expired(revision: i64, copies: &[Copy], window: Duration) -> bool {
+    copies.iter().any(|Copy { windows, is_shortened }| {
+        let later = Vec::from_iter(windows.iter().filter(|(first, _)| *first >= revision));
+        let is_full = *is_shortened && !later.is_empty() && later.len() == windows.len();
+        is_full || later.iter().map(|(_, length)| *length).sum::<Duration>() >= window
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -50,6 +70,20 @@ mod tests {
         let mut nodes = recorders(&Vec::from_iter((1..).zip(voters).map(voter)), 2);
         nodes.sort();
         Vec::from_iter(nodes.into_iter().map(|node| node.0)).join(" ")
+    }
+
+    #[test]
+    fn a_former_copy_expires_once_another_has_a_whole_window_after_it() {
+        let has_expired = |windows: &[(i64, u64)], is_shortened| {
+            let windows =
+                windows.iter().map(|&(first, it)| (first, Duration::from_secs(it))).collect();
+            has_expired(100, &[Copy { windows, is_shortened }], Duration::from_secs(600))
+        };
+        assert!(has_expired(&[(1, 5), (100, 400), (300, 200)], false));
+        assert!(has_expired(&[(120, 60)], true));
+        assert!(!has_expired(&[(120, 599)], false), "it has only just started");
+        assert!(!has_expired(&[(99, 700)], true), "it has that revision itself");
+        assert!(!has_expired(&[], true));
     }
 
     #[test]

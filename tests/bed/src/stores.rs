@@ -183,6 +183,15 @@ impl Server {
         }
     }
 
+    /// Lets it save its data and exit. Azure's emulator forgets the last seconds if it is killed.
+    pub fn shut_down(&mut self) {
+        if let Some(mut process) = self.process.take() {
+            let pid = rustix::process::Pid::from_child(&process);
+            rustix::process::kill_process(pid, rustix::process::Signal::TERM).unwrap();
+            process.wait().unwrap();
+        }
+    }
+
     /// Kills it.
     pub fn stop(&mut self) {
         if let Some(mut process) = self.process.take() {

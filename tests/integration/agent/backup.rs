@@ -1,6 +1,9 @@
 //! Backups to the node's disk.
 
+use etcd_operator_api::backup::Recording;
 use etcd_operator_api::member::{BackupReport, BackupTaken, EtcdMember, EtcdMemberSpec, Role};
+use etcd_operator_backup::Store;
+use etcd_operator_backup::history::Catalog;
 use etcd_operator_bed::small_disk::SmallDisk;
 use rustix::process::Signal;
 use serde_json::json;
@@ -125,4 +128,44 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
         outcomes.push(reported.taken.and_then(|taken| taken.kept).ok_or(reported.reason));
     }
     assert_eq!(outcomes, [Ok(1), Ok(2), Err("NoRoom".to_owned()), Ok(1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
+async fn a_copy_has_the_limits_of_its_request_and_outlives_its_recorder_until_it_expires() {
+    let bed = Bed::up().await;
+    let (_agent, boot) = (bed.agent(), bed.boot().await);
+    bed.client(&boot).await.put("key", vec![b'x'], PATIENCE).await.unwrap();
+    create_member_at(&bed, &boot).await;
+    let copy = async |what: &str, is_it: fn(&Recording) -> bool| {
+        let find =
+            |member: &EtcdMember| member.status.as_ref()?.recordings.first().cloned().filter(is_it);
+        find(&bed.wait(MEMBER, what, |member| find(member).is_some()).await).unwrap()
+    };
+    let request = json!({"name": "nightly", "windowSeconds": 600, "clusterUID": "58e1", "sizeLimit": 1 << 26});
+    bed.patch(MEMBER, json!({"recordings": [request]})).await;
+    let empty = copy("the request for a snapshot", |it| it.needs_snapshot).await;
+    assert_eq!((empty.cap_bytes, empty.limit_bytes), (Some(1 << 26), Some(1 << 26)));
+    let mut run = backup_request("run-1", 0, PATIENCE.as_secs());
+    run["backups"][0]["clusterUID"] = "58e1".into();
+    bed.patch(MEMBER, run).await;
+    copy("a window", |it| !it.windows.is_empty()).await;
+
+    let former = |uid: &str, expired: i64| {
+        let request = json!({"name": "nightly", "clusterUID": uid, "expiredRevision": expired});
+        json!({"recordings": null, "backups": null, "formerRecordings": [request]})
+    };
+    let is_unlisted =
+        |member: &EtcdMember| member.status.as_ref().is_some_and(|it| it.recordings.is_empty());
+    bed.patch(MEMBER, former("another cluster", i64::MAX >> 12)).await;
+    bed.wait(MEMBER, "the recorder to stop", is_unlisted).await;
+    bed.patch(MEMBER, former("58e1", 1)).await;
+    let left = copy("the former copy", Recording::is_former).await;
+    let store =
+        Store::directory(&bed.path("operator/etcd-system/kube-etcd/backups/nightly")).unwrap();
+    assert_eq!(Catalog::of(&store).await.unwrap().backups.len(), 1);
+    bed.patch(MEMBER, former("58e1", left.windows.last().unwrap().last_revision)).await;
+    bed.wait(MEMBER, "its deletion", is_unlisted).await;
+    let catalog = Catalog::of(&store).await.unwrap();
+    assert_eq!((catalog.backups.len(), catalog.segments.len()), (0, 0));
 }

@@ -44,6 +44,7 @@ fn spec(role: Role) -> EtcdMemberSpec {
         evicted: None,
         backups: Vec::new(),
         recordings: Vec::new(),
+        former_recordings: Vec::new(),
         recipients: Vec::new(),
         evictions: 0,
         node_gone: false,

@@ -54,12 +54,10 @@ with_each_store!(
 
 async fn a_history_is_recorded_across_an_outage_of_the_store(protocol: Protocol) {
     let (mut server, bucket) = start_store(protocol).await;
-    let outage = move |is_away| if is_away { server.stop() } else { server.start() };
-    // Azure's emulator forgets its data when it stops.
-    let (outage, _running) = if matches!(protocol, Protocol::Azure) {
-        (None, Some(outage))
-    } else {
-        (Some(outage), None)
+    let outage = move |is_away| match (is_away, protocol) {
+        (true, Protocol::Azure) => server.shut_down(),
+        (true, Protocol::S3 | Protocol::Google) => server.stop(),
+        (false, _) => server.start(),
     };
     let test = move || crate::history::faults::outlast_an_outage(bucket, outage);
     tokio::task::spawn_blocking(test).await.unwrap();

@@ -63,6 +63,7 @@ fn each_reason_has_one_runbook_entry() {
     reasons.extend(names::<KeeperReason>());
     reasons.extend(names::<ProblemReason>());
     reasons.extend(names::<BackupReason>());
+    reasons.insert(etcd_operator_api::backup::Recording::MOVED.to_owned());
     reasons.extend(names::<RestoreReason>());
     reasons.extend(names::<FailureReason>());
     reasons.extend(names::<ConditionReason>());

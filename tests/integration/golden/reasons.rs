@@ -22,6 +22,7 @@ fn reasons() {
     KeeperReason::VARIANTS.iter().for_each(|reason| facts.add(format!("keeper {reason}")));
     ProblemReason::VARIANTS.iter().for_each(|reason| facts.add(format!("agent {reason}")));
     BackupReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
+    facts.add(format!("backup {}", etcd_operator_api::backup::Recording::MOVED));
     FailureReason::VARIANTS.iter().for_each(|reason| facts.add(format!("backup {reason}")));
     RestoreReason::VARIANTS.iter().for_each(|reason| facts.add(format!("restore {reason}")));
     Problem::VARIANTS.iter().for_each(|problem| facts.add(format!("doctor {problem}")));

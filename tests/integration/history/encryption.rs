@@ -6,12 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use etcd_operator_backup::NoLimit;
 use etcd_operator_backup::history::{Catalog, Moment, Segment};
 use etcd_operator_types::Timestamp;
 
 use super::commands::{snapshot, text};
-use super::harness::{DAY, History, Writes, assert_serves, now};
+use super::harness::{DAY, History, SHORT_WINDOW, Writes, assert_serves, now};
 use crate::doctor::harness::Cluster;
 use crate::keeper::common::{etcd_bin, other_etcd, wait_for};
 
@@ -85,7 +84,7 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     let (mut history, mut writes, member) = (History::new(), Writes::new(), &cluster.members[0]);
     let [(old_file, old), (new_file, new)] = ["old", "new"].map(|it| keygen(keys.path(), it, &[]));
     let read = |file| std::fs::read_to_string(file).unwrap().parse().unwrap();
-    let record = |history: &History| history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+    let record = |history: &History| history.record_with(&cluster, DAY, clock, Arc::default());
 
     history.recipients = vec![old.clone()];
     let recording = record(&history);
@@ -133,8 +132,7 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     history.restore(Moment::Revision(missed.revision), &missed, &etcd_bin("etcd"));
 
     // What the old key opens leaves the window like anything else.
-    MINUTES.store(2000, Relaxed);
-    let recording = record(&history);
+    let recording = history.record_with(&cluster, SHORT_WINDOW, clock, Arc::default());
     let is_gone = || {
         let Catalog { backups, segments, .. } = history.catalog();
         let is_old = |it: &Segment| it.tag == recorded[0].tag;

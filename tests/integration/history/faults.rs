@@ -3,15 +3,15 @@
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use etcd_operator_backup::Bucket;
 use etcd_operator_backup::history::Moment;
-use etcd_operator_backup::{Bucket, NoLimit, SpaceCheck, SpaceError};
 use etcd_operator_types::Timestamp;
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
-use super::harness::{DAY, History, State, Writes, now};
+use super::harness::{DAY, Disk, History, SHORT_WINDOW, State, Writes, now};
 use crate::doctor::harness::Cluster;
 use crate::keeper::common::{etcd_bin, wait_for};
 
@@ -26,30 +26,19 @@ fn refuses(history: &History, moment: Moment, phrase: &str) {
 }
 
 /// `set_away` stops and starts the bucket's server.
-pub fn outlast_an_outage(bucket: Bucket, mut set_away: Option<impl FnMut(bool)>) {
+pub fn outlast_an_outage(bucket: Bucket, mut set_away: impl FnMut(bool)) {
     let (cluster, mut history, mut writes) =
         (Cluster::start(1, &[]), History::new(), Writes::new());
     history.bucket = Some(bucket);
     let recording = history.record(&cluster);
     recording.says("took the snapshot");
-    set_away.iter_mut().for_each(|set| set(true));
+    set_away(true);
     let during = writes.make(&cluster.members[0], 100);
-    if let Some(set) = &mut set_away {
-        recording.says("cannot write");
-        set(false);
-    }
+    recording.says("cannot write");
+    set_away(false);
     let after = writes.make(&cluster.members[0], 100);
     history.reaches(after.revision, &recording);
     [during, after].iter().for_each(|state| restores(&history, state));
-}
-
-#[derive(Default)]
-struct Disk(AtomicBool);
-
-impl SpaceCheck for Disk {
-    fn check(&self, _: u64) -> Result<(), SpaceError> {
-        if self.0.load(Relaxed) { Err(SpaceError::other("the disk is full")) } else { Ok(()) }
-    }
 }
 
 #[test]
@@ -80,7 +69,7 @@ fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_di
 
     disk.0.store(true, Relaxed);
     states.push(writes.make(alive, 100));
-    one.says("the disk is full");
+    one.says("may use 0 MiB");
     disk.0.store(false, Relaxed);
     history.reaches(states[4].revision, &one);
     assert_eq!(history.catalog().backups.len(), 1, "{}", one.log());
@@ -162,7 +151,7 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
     let mut record_at = |hours| {
         HOURS.store(hours, Relaxed);
-        let recording = history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+        let recording = history.record_with(&cluster, DAY, clock, Arc::default());
         recording.says("took the snapshot");
         let [state, _] = [(); 2].map(|()| {
             let state = writes.make(&cluster.members[0], 50);
@@ -179,10 +168,18 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     wait_for("the merge", String::new, || (left() <= 1).then_some(()));
     restores(&history, &first);
 
+    // A clock that is set forward by more than the window prunes nothing.
     let third = record_at(36);
-    assert_eq!(history.catalog().backups.len(), 2);
+    assert_eq!(history.catalog().backups.len(), 3);
+    [&first, &second, &third].into_iter().for_each(|state| restores(&history, state));
+
+    let recording = history.record_with(&cluster, SHORT_WINDOW, clock, Arc::default());
+    let has_moved =
+        || history.catalog().windows().first().is_some_and(|it| it.first > third.revision);
+    wait_for("the window to move", || recording.log(), || has_moved().then_some(()));
+    drop(recording);
     refuses(&history, Moment::Revision(first.revision), "before the first window");
-    [second, third].iter().for_each(|state| restores(&history, state));
+    restores(&history, &State::of(&cluster.members[0], 0));
 }
 
 #[test]
@@ -193,7 +190,7 @@ fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
         now() + Duration::from_secs(3600 * HOURS.load(Relaxed))
     }
     let (cluster, history) = (Cluster::start(1, &[]), History::new());
-    let record = || history.record_with(&cluster, DAY, clock, Arc::new(NoLimit));
+    let record = || history.record_with(&cluster, DAY, clock, Arc::default());
     let recording = record();
     recording.says("took the snapshot");
     let state = Writes::new().make(&cluster.members[0], 50);
@@ -216,27 +213,4 @@ fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
     drop(recording);
     set_mode(0o600);
     restores(&history, &state);
-}
-
-#[test]
-#[ignore = "needs etcd"]
-fn only_a_lasting_lack_of_space_shrinks_the_window() {
-    static MINUTES: AtomicU64 = AtomicU64::new(0);
-    fn clock() -> Timestamp {
-        now() + Duration::from_secs(60 * MINUTES.load(Relaxed))
-    }
-    let (cluster, history, disk) =
-        (Cluster::start(1, &[]), History::new(), Arc::new(Disk::default()));
-    for minutes in [0, 400] {
-        MINUTES.store(minutes, Relaxed);
-        history.record_with(&cluster, DAY, clock, disk.clone()).says("took the snapshot");
-    }
-    disk.0.store(true, Relaxed);
-    let recording = history.record_with(&cluster, DAY, clock, disk);
-    recording.says("the disk is full");
-    std::thread::sleep(Duration::from_secs(3));
-    assert_eq!(history.catalog().backups.len(), 2);
-    MINUTES.store(411, Relaxed);
-    recording.says("the window is shorter");
-    assert_eq!(history.catalog().backups.len(), 1);
 }

@@ -2,12 +2,15 @@
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use etcd_client::{DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
-use etcd_operator_backup::history::{self, Catalog, Extracted, Moment, Notice, Recorder, extract};
-use etcd_operator_backup::{Bucket, DiskReserve, Error, Identities, NoLimit, SpaceCheck, Store};
+use etcd_operator_backup::history::{
+    self, Budget, Cap, Catalog, Extracted, Moment, Notice, Recorder, Source, extract,
+};
+use etcd_operator_backup::{Bucket, DiskReserve, Error, FileSystem, Identities, SpaceError, Store};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
@@ -17,6 +20,19 @@ use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::wait_for;
 
 pub const DAY: Duration = Duration::from_secs(86_400);
+/// Only recorded time moves a window, so a test waits for this one.
+pub const SHORT_WINDOW: Duration = Duration::from_secs(8);
+
+/// A disk of 1 TiB that is either empty or full.
+#[derive(Default)]
+pub struct Disk(pub AtomicBool);
+
+impl FileSystem for Disk {
+    fn measure(&self) -> Result<etcd_operator_backup::Disk, SpaceError> {
+        let total = 1 << 40;
+        Ok(etcd_operator_backup::Disk { free: if self.0.load(Relaxed) { 0 } else { total }, total })
+    }
+}
 
 pub fn now() -> Timestamp {
     Timestamp::from_jiff(jiff::Timestamp::now()).unwrap()
@@ -61,7 +77,7 @@ impl History {
     }
 
     pub fn record(&self, cluster: &Cluster) -> Recording {
-        self.record_with(cluster, DAY, now, Arc::new(NoLimit))
+        self.record_with(cluster, DAY, now, Arc::default())
     }
 
     pub fn record_with(
@@ -69,17 +85,21 @@ impl History {
         cluster: &Cluster,
         window: Duration,
         clock: fn() -> Timestamp,
-        space: Arc<dyn SpaceCheck>,
+        disk: Arc<Disk>,
     ) -> Recording {
         let urls = Vec::from_iter(cluster.members.iter().map(|it| it.url.clone()));
         let (store, log) = (self.store(), Arc::new(Mutex::new(String::new())));
         let ((stop, stopped), shared) = (tokio::sync::oneshot::channel(), Arc::clone(&log));
-        let (recipients, state) = (self.recipients.clone(), Arc::new(history::State::new(clock())));
+        let budget =
+            Budget { disk, cap: Cap::Tenth, threshold: DiskReserve::new(self.path().into(), 15) };
+        let state = Arc::new(history::State::new(self.bucket.is_none().then_some(budget)));
+        let recipients = self.recipients.clone();
         let own = Arc::clone(&state);
         let record = async move {
             let mut members = Vec::new();
             for url in urls {
-                members.push(EtcdClient::like_etcdctl(&url, None).await.unwrap());
+                let client = EtcdClient::like_etcdctl(&url, None).await.unwrap();
+                members.push(Arc::new(client) as Arc<dyn Source>);
             }
             let say = |line: String| *shared.lock().unwrap() += &(line + "\n");
             let notify = |notice: Notice<'_>| say(notice.to_string());
@@ -92,8 +112,7 @@ impl History {
                 connect: &|| Box::pin(std::future::ready(Ok(members.clone()))),
                 state: &own,
                 store: &store,
-                space: &*space,
-                budget: &*space,
+                is_standby: &|| false,
                 request,
                 window,
                 clock,

@@ -1,0 +1,73 @@
+//! Reports the copies that recorders have left on this node, and deletes those that have expired.
+
+use std::time::Duration;
+
+use etcd_operator_api::backup::{FormerRecording, Recording};
+use etcd_operator_backup::history::former_copy;
+use etcd_operator_backup::{Error, Store};
+use etcd_operator_client::clock::{self, Instant};
+
+use super::recording::blank_report;
+use crate::context::MemberContext;
+use crate::task::Task;
+
+/// The administrator may delete a copy too.
+const INTERVAL: Duration = Duration::from_secs(300);
+
+/// The former copies of one EtcdMember.
+#[derive(Default)]
+pub(crate) struct Former {
+    task: Task<Vec<Recording>>,
+    /// The requests of the last listing, and when that began.
+    listed: Option<(Vec<FormerRecording>, Instant)>,
+    listings: u64,
+}
+
+impl Former {
+    /// Returns its part of `status.recordings`.
+    pub(crate) fn reconcile(&mut self, context: &MemberContext) -> Vec<Recording> {
+        let requests = &context.member.spec.former_recordings;
+        if self.listed.as_ref().is_none_or(|(last, at)| last != requests || at.elapsed() > INTERVAL)
+        {
+            (self.listed, self.listings) =
+                (Some((requests.clone(), clock::instant())), self.listings + 1);
+        }
+        let exists = |it: &FormerRecording| context.paths().backups().join(&it.name).is_dir();
+        if !requests.iter().any(exists) {
+            return Vec::new();
+        }
+        let listed = self.task.run(context, &self.listings.to_string(), list(context.clone()));
+        listed.and_then(Result::ok).unwrap_or_else(|| {
+            Vec::from_iter(requests.iter().filter_map(|it| last_report(context, &it.name)))
+        })
+    }
+}
+
+fn last_report(context: &MemberContext, name: &str) -> Option<Recording> {
+    let mut reported = context.reported().next().into_iter().flat_map(|status| &status.recordings);
+    reported.find(|it| it.name == name && it.is_former()).cloned()
+}
+
+async fn list(context: MemberContext) -> Result<Vec<Recording>, Error> {
+    let mut all = Vec::new();
+    for request in &context.member.spec.former_recordings {
+        let dir = context.paths().backups().join(&request.name);
+        if !dir.is_dir() {
+            continue;
+        }
+        let last = last_report(&context, &request.name);
+        let report = Recording {
+            // A new time would be a status write without news.
+            time: last.map_or_else(|| clock::now().to_string(), |it| it.time),
+            reason: Recording::MOVED.into(),
+            message: "another node records now; this copy is deleted once it has left the window"
+                .into(),
+            ..blank_report(&context, request.name.clone())
+        };
+        let found = async { former_copy(&Store::directory(&dir)?, request, report).await }.await;
+        all.extend(found.inspect_err(|error| {
+            tracing::warn!(backup = request.name, %error, "failed to read or delete a former copy");
+        })?);
+    }
+    Ok(all)
+}

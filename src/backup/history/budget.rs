@@ -1,0 +1,229 @@
+//! How much of a disk a copy may use. That is often etcd's own disk, and the kubelet's.
+//!
+//! A copy may use its cap, but at most half of what the disk can spare. The disk cannot spare the
+//! kubelet's eviction threshold, nor twice the database, which a defragmentation or a restore needs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::space::{Disk, DiskReserve, FileSystem, SpaceError};
+
+/// An image pull, a restore or an undelete needs space for less than this time.
+const BRIEF: Duration = Duration::from_secs(600);
+/// Changes are worth a new snapshot once they are as large as that, and have this size.
+const LEAST_CHANGE: u64 = 64 << 20;
+/// Giving up less than one part in so many of a disk helps nobody.
+const NEGLIGIBLE: u64 = 100;
+
+/// The space of one copy on a disk.
+#[derive(Clone)]
+pub struct Budget {
+    /// The file system of the copy.
+    pub disk: Arc<dyn FileSystem>,
+    /// What the copy may use of a disk that is otherwise empty.
+    pub cap: Cap,
+    /// The eviction threshold, and the space that etcd needs to keep running.
+    pub threshold: DiskReserve,
+}
+
+/// The most that a copy may use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cap {
+    /// A tenth of the file system.
+    Tenth,
+    /// So many bytes.
+    Bytes(u64),
+}
+
+/// What the rule needs to know besides the disk, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Usage {
+    /// The stored snapshots and segments.
+    pub(super) stored: u64,
+    /// What has been written of a further snapshot.
+    pub(super) writing: u64,
+    /// The expected size of the next snapshot.
+    pub(super) snapshot: u64,
+    /// etcd's database.
+    pub(super) database: u64,
+}
+
+/// Remembers what a copy had when something else began to fill its disk.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Shortage {
+    last_limit: Option<u64>,
+    held: Option<(u64, Instant)>,
+}
+
+/// What a copy may do at one moment. All numbers are bytes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Room {
+    pub(super) cap: u64,
+    /// What it may use, with a snapshot that is being written.
+    pub(super) limit: u64,
+    /// What its stored snapshots and segments may use.
+    pub(super) history: u64,
+    /// What may be written before etcd's own reserve is touched.
+    writable: u64,
+    /// What the disk lacks for a copy that records.
+    missing: u64,
+    usage: Usage,
+}
+
+impl Budget {
+    /// The budget of the copy in the threshold's directory.
+    #[must_use]
+    pub fn new(cap: Cap, threshold: DiskReserve) -> Self {
+        Self { disk: Arc::new(threshold.dir.clone()), cap, threshold }
+    }
+
+    pub(super) fn room(&self, disk: Disk, usage: Usage, shortage: &mut Shortage) -> Room {
+        let Usage { stored, writing, snapshot, database } = usage;
+        let cap = match self.cap {
+            Cap::Tenth => disk.total / 10,
+            Cap::Bytes(bytes) => bytes,
+        };
+        let (available, kept_free) =
+            (disk.free + stored + writing, self.threshold.on(disk) + 2 * database);
+        let limit = cap.min(available.saturating_sub(kept_free) / 2);
+        let mut room = Room {
+            cap,
+            limit,
+            // The next snapshot always has its room, because only that lets the oldest one go.
+            history: limit.saturating_sub(snapshot.max(writing)),
+            writable: disk.free.saturating_sub(self.threshold.bytes),
+            missing: (2 * usage.needed() + kept_free).saturating_sub(available),
+            usage,
+        };
+        let before = shortage.last_limit.replace(limit).unwrap_or(cap).saturating_sub(snapshot);
+        let begins = (stored.min(before), Instant::now());
+        shortage.held = (stored > room.history).then(|| shortage.held.unwrap_or(begins));
+        room.history = room.history.max(match shortage.held {
+            Some((bytes, since)) if since.elapsed() < BRIEF => bytes,
+            Some((bytes, _)) if !room.can_record() => bytes.min(disk.total / NEGLIGIBLE),
+            _ => 0,
+        });
+        room
+    }
+}
+
+impl Usage {
+    /// Two snapshots, and as much for the changes between them.
+    fn needed(self) -> u64 {
+        3 * self.snapshot
+    }
+}
+
+impl Room {
+    /// The room in a bucket, which reports a lack of space itself.
+    pub(super) fn unlimited(usage: Usage) -> Self {
+        let all = u64::MAX;
+        Self { cap: all, limit: all, history: all, writable: all, missing: 0, usage }
+    }
+
+    fn for_changes(&self) -> u64 {
+        self.limit.saturating_sub(2 * self.usage.snapshot)
+    }
+
+    /// Whether one snapshot can follow another, with enough changes between them to be worth it.
+    fn can_record(&self) -> bool {
+        self.for_changes() > self.usage.snapshot / 2
+    }
+
+    /// The size of the changes after which a snapshot is due. Under a tight limit that is early, so
+    /// that the history can go in small parts.
+    pub(super) fn changes_per_snapshot(&self) -> u64 {
+        let snapshot = self.usage.snapshot;
+        (self.for_changes() / 4).clamp(snapshot / 4, snapshot.max(LEAST_CHANGE))
+    }
+
+    pub(super) fn fits_snapshot(&self) -> bool {
+        self.fits_snapshot_of(self.usage.snapshot)
+    }
+
+    pub(super) fn fits_snapshot_of(&self, bytes: u64) -> bool {
+        self.usage.stored + bytes <= self.limit
+    }
+
+    /// Whether so many bytes may be written for a moment, in the room of the next snapshot.
+    pub(super) fn fits_briefly(&self, bytes: u64) -> bool {
+        self.usage.stored + self.usage.writing + bytes <= self.limit
+    }
+
+    pub(super) fn fits_segment(&self, bytes: u64) -> bool {
+        self.is_writable(bytes) && self.usage.stored + bytes <= self.history
+    }
+
+    /// If not, the disk is so full that what a removal frees must stay free.
+    pub(super) fn is_writable(&self, bytes: u64) -> bool {
+        bytes < self.writable
+    }
+
+    /// Says why something does not fit, and what would make it fit.
+    pub(super) fn refusal(&self) -> SpaceError {
+        let mib = |bytes: u64| bytes.div_ceil(1 << 20);
+        let (limit, needed) = (self.limit >> 20, mib(self.usage.needed()));
+        let raise = format!("set spec.continuous.sizeLimit to {needed}Mi or more");
+        let free = format!("free {} MiB on its disk", mib(self.missing));
+        let remedy = match (self.cap < self.usage.needed(), self.missing > 0) {
+            (true, true) => format!("{raise}, and {free}"),
+            (true, false) => raise,
+            (false, true) => free,
+            (false, false) => {
+                return SpaceError::other(format!(
+                    "the copy has filled the {limit} MiB that it may use, and continues after its \
+                     next snapshot; status.reason says if that fails"
+                ));
+            }
+        };
+        SpaceError::other(format!(
+            "the copy needs {needed} MiB for two snapshots and the changes between them, and may \
+             use {limit} MiB; {remedy}"
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MB: u64 = 1_000_000;
+
+    /// A disk of 20 GB, of which others use so many MB, with a database of 500 MB.
+    fn room(others: u64, stored: u64, shortage: &mut Shortage) -> Room {
+        let disk = Disk { free: (20_000 - others - stored) * MB, total: 20_000 * MB };
+        let usage =
+            Usage { stored: stored * MB, writing: 0, snapshot: 100 * MB, database: 500 * MB };
+        Budget::new(Cap::Tenth, DiskReserve::new("/".into(), 15)).room(disk, usage, shortage)
+    }
+
+    #[test]
+    fn a_copy_leaves_as_much_above_the_threshold_as_it_uses() {
+        let limit = |others, stored| room(others, stored, &mut Shortage::default()).limit / MB;
+        assert_eq!([limit(5000, 0), limit(5000, 1900)], [2000, 2000]);
+        assert_eq!([limit(15_000, 0), limit(15_000, 400)], [500, 500]);
+        assert_eq!(limit(16_500, 0), 0);
+    }
+
+    #[test]
+    fn a_copy_keeps_its_size_for_a_brief_shortage_and_does_not_grow() {
+        let shortage = &mut Shortage::default();
+        assert!(room(5000, 1500, shortage).fits_segment(MB));
+        assert_eq!(room(17_000, 1500, shortage).history, 1500 * MB);
+        assert_eq!(room(17_000, 1200, shortage).history, 1500 * MB, "what it frees, it may use");
+        assert!(!room(17_000, 1200, shortage).fits_snapshot());
+        assert!(!room(18_500, 1200, shortage).is_writable(0));
+        shortage.held = shortage.held.and_then(|(bytes, at)| Some((bytes, at.checked_sub(BRIEF)?)));
+        assert_eq!(room(17_000, 1200, shortage).history, 200 * MB);
+        assert_eq!(room(15_000, 1200, shortage).history, 400 * MB);
+    }
+
+    #[test]
+    fn the_space_that_a_refusal_asks_for_is_enough() {
+        let refusal = room(16_500, 100, &mut Shortage::default()).refusal().to_string();
+        assert!(refusal.ends_with("free 1050 MiB on its disk"), "{refusal}");
+        assert!(room(16_500 - 1101, 100, &mut Shortage::default()).can_record());
+    }
+}

@@ -1,0 +1,39 @@
+//! The copy that a recorder has left on a node when it moved to another.
+
+use etcd_operator_api::backup::{FormerRecording, Recording};
+
+use super::catalog::Catalog;
+use super::report::Summary;
+use crate::error::Error;
+use crate::store::Store;
+
+/// Removes the copy if it has expired, and otherwise adds what it can restore to a report. Returns
+/// `None` if there is no copy. The backups of other clusters in the same directory are left alone.
+///
+/// # Errors
+/// When the store cannot be read, or a file cannot be removed.
+pub async fn former_copy(
+    store: &Store,
+    request: &FormerRecording,
+    mut report: Recording,
+) -> Result<Option<Recording>, Error> {
+    let mut own = Catalog::only(store, |it| {
+        it.backup == request.name && it.cluster_uid == request.cluster_uid
+    })
+    .await?;
+    if let Some(error) = own.unread.take() {
+        return Err(error);
+    }
+    let Some(last) = own.windows().pop() else { return Ok(None) };
+    if last.last > request.expired_revision {
+        Summary::of(&own).fill(&mut report);
+        return Ok(Some(report));
+    }
+    for segment in own.segments.keys() {
+        store.delete(&segment.name()).await?;
+    }
+    for backup in &own.backups {
+        store.remove(&backup.name).await?;
+    }
+    Ok(None)
+}

@@ -1,0 +1,98 @@
+//! Lists a store in bounded memory. A bucket that refuses deletions may hold millions of objects.
+
+use std::collections::BTreeSet;
+
+use futures::TryStreamExt as _;
+
+use super::catalog::Catalog;
+use super::segment::{DIRECTORY, Segment, tag_of};
+use crate::error::Error;
+use crate::manifest::Manifest;
+use crate::store::{Listing, Store};
+
+/// Of a bucket's segments, only so many are known: those with the highest revisions. They take
+/// about 15 MiB.
+pub(super) const MOST_SEGMENTS: usize = 100_000;
+/// The number of names that a bucket returns for one request.
+const PAGE: usize = 1000;
+
+impl Catalog {
+    /// Lists a store.
+    ///
+    /// # Errors
+    /// When it cannot be listed.
+    pub async fn of(store: &Store) -> Result<Self, Error> {
+        let mut catalog = Self::of_snapshots(store).await?;
+        catalog.add_segments(store, |_| true).await?;
+        Ok(catalog)
+    }
+
+    /// Lists the backups that are wanted, and the segments that may continue them.
+    ///
+    /// # Errors
+    /// When the store cannot be listed.
+    pub async fn only(store: &Store, is_wanted: impl Fn(&Manifest) -> bool) -> Result<Self, Error> {
+        let mut catalog = Self::of_snapshots(store).await?;
+        catalog.backups.retain(|it| is_wanted(&it.manifest));
+        let tags = BTreeSet::from_iter(catalog.backups.iter().map(|it| tag_of(&it.manifest)));
+        catalog.add_segments(store, |tag| tags.contains(tag)).await?;
+        Ok(catalog)
+    }
+
+    pub(super) async fn of_snapshots(store: &Store) -> Result<Self, Error> {
+        let Listing { backups, damaged, .. } = store.clone().newest_only().list().await?;
+        let mut errors = damaged.into_iter().map(|(_, error)| error);
+        let unread = errors.find(|it| matches!(it, Error::Store { .. }));
+        Ok(Self { backups, unread, ..Self::default() })
+    }
+
+    /// Adds the segments whose tag is wanted. Returns the number of requests that this took.
+    pub(super) async fn add_segments(
+        &mut self,
+        store: &Store,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<usize, Error> {
+        let most = if store.is_local() { usize::MAX } else { MOST_SEGMENTS };
+        let (mut objects, mut found, mut count) = (store.objects_in(DIRECTORY, ""), Vec::new(), 0);
+        let mut truncate = |found: &mut Vec<(Segment, u64)>| {
+            if found.len() > most {
+                found.select_nth_unstable_by_key(most, |(it, _)| {
+                    std::cmp::Reverse((it.last, it.until))
+                });
+                found.truncate(most);
+                self.is_truncated = true;
+            }
+        };
+        while let Some((name, size)) = objects.try_next().await? {
+            count += 1;
+            found
+                .extend(Segment::parse(&name).filter(|it| is_wanted(&it.tag)).map(|it| (it, size)));
+            if found.len() >= most.saturating_add(most / 4) {
+                truncate(&mut found);
+            }
+        }
+        truncate(&mut found);
+        self.segments.extend(found);
+        self.sort();
+        Ok(1 + count / PAGE)
+    }
+}
+
+/// Visits the segments of a tag that start after this revision or a later one.
+pub(super) async fn visit_from(
+    store: &Store,
+    tag: &str,
+    after: i64,
+    mut visit: impl FnMut(Segment),
+) -> Result<(), Error> {
+    let mut objects = store.objects_in(DIRECTORY, &format!("{tag}-{after:012}"));
+    while let Some((name, _)) = objects.try_next().await? {
+        match Segment::parse(&name) {
+            Some(segment) if segment.tag == tag => visit(segment),
+            // A bucket lists its names in order.
+            Some(segment) if *segment.tag > *tag && !store.is_local() => break,
+            _ => {}
+        }
+    }
+    Ok(())
+}

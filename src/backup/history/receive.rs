@@ -1,0 +1,163 @@
+//! Receives the revisions of a watch, and groups them into segments.
+
+use std::collections::{BTreeSet, HashMap};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use etcd_operator_etcd::client::{CALL_TIMEOUT, Revision};
+use etcd_operator_types::Timestamp;
+use futures::StreamExt as _;
+use prost::Message as _;
+use tokio::sync::mpsc;
+use tokio::time::{sleep, timeout};
+
+use super::segment::{Entry, Lease, Segment};
+use super::source::{Changes, Source};
+use super::timeline::is_step;
+use crate::error::{Error, FailureReason};
+
+const SEGMENT_BYTES: usize = 4 << 20;
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The TTL of a lease that has ended within seconds of its use.
+const SHORT_TTL: i64 = 60;
+const CACHED_LEASES: usize = 10_000;
+
+/// A segment that is not stored yet.
+pub(super) struct Pending {
+    pub(super) segment: Segment,
+    pub(super) entries: Vec<Entry>,
+    /// The memory of the entries.
+    pub(super) bytes: usize,
+}
+
+/// The segment that receives the revisions.
+pub(super) struct Open {
+    pub(super) pending: Pending,
+    pub(super) queue: mpsc::Sender<Pending>,
+    pub(super) clock: fn() -> Timestamp,
+    /// The revision when the watch was opened. All up to it had been written by the first time.
+    pub(super) opened_at: i64,
+    /// A larger segment might not fit into the copy, and so would never be stored.
+    pub(super) room: u64,
+}
+
+impl Pending {
+    pub(super) fn new(segment: Segment) -> Self {
+        Self { segment, entries: Vec::new(), bytes: 0 }
+    }
+}
+
+pub(super) async fn next(changes: &mut Changes) -> Result<Revision, Error> {
+    Ok(changes.next().await.ok_or_else(|| Error::Source("the watch has ended".into()))??)
+}
+
+impl Open {
+    /// Closes a segment at this interval.
+    pub(super) async fn receive(
+        &mut self,
+        etcd: &dyn Source,
+        changes: &mut Changes,
+        interval: Duration,
+    ) -> Result<Infallible, Error> {
+        let mut pause = Duration::ZERO;
+        loop {
+            // Silence means that nothing has changed only if a quorum confirms the revision.
+            let mut confirm = std::pin::pin!(async move {
+                sleep(pause).await;
+                etcd.revision(CALL_TIMEOUT).await
+            });
+            let (_, current) = loop {
+                tokio::select! {
+                    biased;
+                    confirmed = &mut confirm => break confirmed?,
+                    revision = next(changes) => self.add(revision?)?,
+                }
+            };
+            while self.pending.segment.last < current {
+                let silent = |_| Error::Source(format!("the watch of {} has stalled", etcd.url()));
+                self.add(timeout(CALL_TIMEOUT, next(changes)).await.map_err(silent)??)?;
+            }
+            self.advance()?;
+            // A slow store gets fewer and larger segments.
+            if self.queue.capacity() == self.queue.max_capacity() {
+                self.close()?;
+            }
+            pause = interval;
+        }
+    }
+
+    fn add(&mut self, Revision { number, events }: Revision) -> Result<(), Error> {
+        let last = self.pending.segment.last;
+        // Before etcd 3.5.22 and 3.6.2, a watch can lose or repeat events.
+        if number != last + 1 {
+            return Err(Error::Source(format!(
+                "the watch has sent revision {number} after {last}"
+            )));
+        }
+        if number > self.opened_at {
+            self.advance()?;
+        }
+        let Pending { segment, entries, bytes } = &mut self.pending;
+        segment.last = number;
+        let entry =
+            Entry { revision: number, time: segment.until.as_millis(), events, leases: Vec::new() };
+        *bytes += entry.encoded_len() + size_of::<Entry>() + size_of_val(&*entry.events);
+        entries.push(entry);
+        if *bytes < SEGMENT_BYTES && (*bytes as u64) < self.room {
+            return Ok(());
+        }
+        self.close()
+    }
+
+    /// Extends the segment to the present. No segment spans a step of the clock.
+    fn advance(&mut self) -> Result<(), Error> {
+        let (now, until) = ((self.clock)(), self.pending.segment.until);
+        if is_step(until, now) {
+            self.close()?;
+            (self.pending.segment.from, self.pending.segment.until) = (now, now);
+        } else {
+            self.pending.segment.until = now.max(until);
+        }
+        Ok(())
+    }
+
+    pub(super) fn close(&mut self) -> Result<(), Error> {
+        let slow = |_| Error::Store {
+            operation: "the watch was cancelled".into(),
+            message: "the store is too slow".into(),
+            reason: FailureReason::StoreUnavailable,
+        };
+        let slot = self.queue.try_reserve().map_err(slow)?;
+        let segment = &self.pending.segment;
+        let next = Segment { after: segment.last, from: segment.until, ..segment.clone() };
+        slot.send(std::mem::replace(&mut self.pending, Pending::new(next)));
+        Ok(())
+    }
+}
+
+/// Adds the TTLs, which events lack, as far as etcd tells them quickly.
+pub(super) async fn add_leases(
+    etcd: &dyn Source,
+    entries: &mut [Entry],
+    ttls: &mut HashMap<i64, i64>,
+) {
+    if ttls.len() > CACHED_LEASES {
+        ttls.clear();
+    }
+    let ids = Vec::from_iter(entries.iter().map(|entry| BTreeSet::from_iter(entry.lease_ids())));
+    let new =
+        BTreeSet::from_iter(ids.iter().flatten().copied().filter(|id| !ttls.contains_key(id)));
+    let lookups =
+        new.into_iter().map(|id| async move { (id, etcd.granted_ttl(id, LOOKUP_TIMEOUT).await) });
+    let mut found = std::pin::pin!(
+        futures::stream::iter(lookups).buffer_unordered(8).take_until(sleep(LOOKUP_TIMEOUT))
+    );
+    while let Some((id, ttl)) = found.next().await {
+        ttls.extend(ttl.map(|ttl| (id, ttl.unwrap_or(SHORT_TTL))));
+    }
+    for (entry, ids) in entries.iter_mut().zip(ids) {
+        entry
+            .leases
+            .extend(ids.into_iter().filter_map(|id| Some(Lease { id, ttl: *ttls.get(&id)? })));
+    }
+}

@@ -1,0 +1,241 @@
+//! A copy in a bucket, with the recorders of two controllers.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use etcd_operator_api::backup::Recording;
+use etcd_operator_backup::history::{Cap, Catalog, Segment};
+use etcd_operator_backup::{Identities, Store};
+use etcd_operator_types::Timestamp;
+
+use crate::checks::{assert_current, assert_listed_moments, reaches_back_to, resident_mib};
+use crate::clock::{self, DAY, HOUR, MINUTE, Ms, SECOND};
+use crate::etcd::{Etcd, Load};
+use crate::owner::Owner;
+use crate::store::{Counts, Memory};
+use crate::{Random, simulate};
+
+struct Bucket {
+    etcd: Etcd,
+    memory: Memory,
+    keys: Identities,
+    /// The first one holds the Lease.
+    owners: Vec<Owner>,
+    random: Random,
+}
+
+impl Bucket {
+    async fn start(load: Load, keys: Identities, random: Random) -> Self {
+        let (etcd, memory) = (Etcd::new(load), Memory::default());
+        let mut bucket = Self { etcd, memory, keys, owners: Vec::new(), random };
+        bucket.add_controllers().await;
+        bucket
+    }
+
+    async fn add_controllers(&mut self) {
+        while self.owners.len() < 2 {
+            let owner = Owner::start(&self.etcd, &self.memory, Cap::Tenth, &self.keys.recipients());
+            owner.is_standby.store(!self.owners.is_empty(), Relaxed);
+            self.owners.push(owner);
+            clock::sleep(MINUTE + self.random.below(MINUTE)).await;
+        }
+    }
+
+    fn store(&self) -> Store {
+        self.memory.store().with_keys(self.keys.clone())
+    }
+
+    fn report(&self) -> Recording {
+        self.owners[0].report()
+    }
+
+    /// No change is missing for longer than `lag`. Returns the requests of that time.
+    async fn record(&mut self, time: Ms, lag: Ms) -> Counts {
+        let end = clock::elapsed() + time;
+        self.memory.content().counts = Counts::default();
+        while clock::elapsed() < end {
+            clock::sleep(SECOND + self.random.below(time.min(10 * MINUTE) / 10)).await;
+            let (newest, least) =
+                (self.memory.content().newest, self.etcd.revision_at(clock::elapsed() - lag));
+            assert!(newest >= least, "{newest} is not {least}: {:?}", self.report());
+        }
+        self.memory.content().counts
+    }
+
+    async fn calm(&mut self, time: Ms) -> Counts {
+        let counts = self.record(time, 10 * SECOND).await;
+        let (report, store) = (self.report(), self.store());
+        assert!(report.is_current(clock::wall()), "{report:?}");
+        assert_current(&self.memory, &store, &self.etcd, 10 * SECOND).await;
+        assert_listed_moments(&self.memory, &store, &self.etcd, &report, &mut self.random).await;
+        counts
+    }
+
+    /// The holder of the Lease dies, and the other replica gets it after this time.
+    async fn fail_over(&mut self, time: Ms) {
+        self.owners.remove(0);
+        self.record(time, 40 * SECOND).await;
+        self.owners[0].is_standby.store(false, Relaxed);
+        self.add_controllers().await;
+    }
+
+    async fn disturb(&mut self) {
+        let kind = self.random.below(6);
+        println!("{} s: disturbance {kind}", clock::elapsed() / SECOND);
+        match kind {
+            0 => self.fail_over(15 * SECOND).await,
+            1 => {
+                self.owners.clear();
+                clock::sleep(MINUTE).await;
+                self.etcd.restore();
+                self.add_controllers().await;
+            }
+            2 => {
+                clock::set_error(*self.random.pick(&[0, 0, MINUTE, 8 * HOUR, -8 * HOUR, 400 * DAY]))
+            }
+            3 => {
+                self.memory.content().is_away = true;
+                clock::sleep(*self.random.pick(&[MINUTE, HOUR])).await;
+                assert_eq!(self.report().reason, "StoreUnavailable");
+                self.memory.content().is_away = false;
+            }
+            4 => {
+                let mut content = self.memory.content();
+                (content.objects, content.bytes) = Default::default();
+            }
+            _ => {
+                self.memory.content().refuses_deletions = true;
+                self.calm(5 * HOUR).await;
+                assert_eq!(self.report().prune_reason, "StoreDenied");
+                self.memory.content().refuses_deletions = false;
+            }
+        }
+        // The next listing shows what has happened, and a failed snapshot is retried within an hour.
+        clock::sleep(HOUR + 25 * MINUTE).await;
+        assert_eq!(self.report().prune_reason, "");
+    }
+}
+
+fn requests(counts: Counts) -> u64 {
+    counts.writes + counts.lists + counts.reads + counts.deletions
+}
+
+/// Two recorders that each wrote every 5 s and listed three times a minute made 46,000 writes and
+/// lists a day, which are what a provider charges most for.
+#[test]
+fn an_idle_cluster_costs_few_requests_and_a_failover_leaves_no_gap() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
+        let counts = bucket.calm(DAY).await;
+        println!("a day: {counts:?}");
+        assert!(counts.writes + counts.lists < 46_000 / 3, "{counts:?}");
+        assert!(bucket.memory.content().objects.len() < 700);
+        for time in [SECOND, 15 * SECOND, 10 * MINUTE] {
+            bucket.fail_over(time).await;
+            bucket.calm(HOUR).await;
+        }
+        assert_eq!(bucket.report().windows.len(), 1, "{:?}", bucket.report());
+    });
+}
+
+#[test]
+fn each_change_is_uploaded_once_also_with_encryption() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Busy, Identities::generate(), random).await;
+        // The first minutes of an hour, in which nothing is merged.
+        let counts = bucket.calm(50 * MINUTE).await;
+        let stored: u64 = Catalog::of(&bucket.store()).await.unwrap().segments.values().sum();
+        assert!(counts.segment_bytes < stored && counts.writes < 50 * 8, "{counts:?}");
+        bucket.fail_over(15 * SECOND).await;
+        bucket.calm(2 * HOUR).await;
+        assert_eq!(bucket.report().windows.len(), 1, "{:?}", bucket.report());
+    });
+}
+
+#[test]
+fn a_slow_bucket_delays_the_changes_and_leaves_no_gap() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Busy, Identities::default(), random).await;
+        bucket.memory.content().latency = 25 * SECOND;
+        let counts = bucket.record(2 * HOUR, 90 * SECOND).await;
+        assert!(counts.writes <= 2 * 2 * 3600 / 25 + 10, "{counts:?}");
+        bucket.memory.content().latency = 0;
+        clock::sleep(11 * MINUTE).await;
+        bucket.calm(MINUTE).await;
+        assert_eq!(bucket.report().windows.len(), 1, "{:?}", bucket.report());
+    });
+}
+
+#[test]
+fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
+        bucket.memory.content().refuses_deletions = true;
+        // What a month of that has left.
+        let stored = Catalog::of(&bucket.store()).await.unwrap().segments.pop_first().unwrap().0;
+        for second in 0..150_000 {
+            let time = Timestamp::from_seconds(1_700_000_000 + second);
+            let old = Segment { after: 7, last: 7, from: time, until: time, ..stored.clone() };
+            bucket.memory.content().insert(old.name().into(), "".into());
+        }
+        assert_eq!(Catalog::of(&bucket.store()).await.unwrap().segments.len(), 100_000);
+        bucket.calm(HOUR).await;
+        let counts = bucket.calm(3 * HOUR).await;
+        assert!(requests(counts) < 3 * 60 * 18 && counts.deletions < 20, "{counts:?}");
+        let report = bucket.report();
+        assert!(
+            report.prune_reason == "StoreDenied" && report.message.contains("lifecycle rule"),
+            "{report:?}"
+        );
+        assert!(reaches_back_to(&report, &bucket.etcd, MINUTE), "{report:?}");
+
+        bucket.memory.content().refuses_deletions = false;
+        bucket.calm(HOUR).await;
+        assert_eq!(bucket.report().prune_reason, "");
+        assert!(bucket.memory.content().objects.len() < 60_000);
+    });
+}
+
+fn run(load: Load, days: i64) {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(load, Identities::default(), random).await;
+        while clock::elapsed() < days * DAY {
+            let time = HOUR + bucket.random.below(if days < 7 { 3 * HOUR } else { DAY });
+            let counts = bucket.calm(time).await;
+            let objects = bucket.memory.content().objects.len();
+            assert!(
+                requests(counts) as i64 <= (time + 3 * HOUR) / MINUTE * 30,
+                "{counts:?} in {time} ms"
+            );
+            assert!(objects < 1500, "{objects} objects");
+            bucket.disturb().await;
+        }
+    });
+}
+
+#[test]
+fn two_days_with_failovers_restores_clock_steps_and_outages() {
+    run(Load::Bursty, 2);
+}
+
+#[test]
+#[ignore = "slow: run with make year"]
+fn two_months_with_failovers_restores_clock_steps_and_outages() {
+    run(Load::Bursty, 60);
+}
+
+#[test]
+#[ignore = "slow: run with make year"]
+fn a_month_without_deletions_takes_no_more_memory_or_requests_than_its_second_week() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
+        bucket.memory.content().refuses_deletions = true;
+        for day in 1..=30 {
+            let (counts, report) = (bucket.calm(DAY).await, bucket.report());
+            println!("day {day}: {} MiB with the bucket, {counts:?}", resident_mib());
+            assert!(requests(counts) < 1440 * 18, "{counts:?}");
+            // The report is made from what the recorder keeps in memory.
+            assert!(report.snapshots <= 6 && report.bytes < 6_000_000, "{report:?}");
+            assert!(reaches_back_to(&report, &bucket.etcd, (clock::elapsed() - DAY).max(MINUTE)));
+        }
+    });
+}

@@ -1,0 +1,92 @@
+//! Single cases that a random history would seldom hit exactly.
+
+use etcd_operator_backup::history::{Cap, Moment};
+use etcd_operator_types::Timestamp;
+
+use crate::checks::{assert_current, assert_time, fold, reaches_back_to};
+use crate::clock::{self, DAY, HOUR, MINUTE, SECOND};
+use crate::etcd::{Etcd, Load};
+use crate::nodes::{LARGE, SMALL, disk};
+use crate::owner::Owner;
+use crate::simulate;
+
+#[test]
+fn a_clock_that_was_ahead_at_the_start_gives_no_wrong_data_and_no_loop() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Busy), disk(LARGE, 50));
+        clock::set_error(8 * HOUR);
+        let _owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(5 * MINUTE).await;
+        let twice = clock::wall() - std::time::Duration::from_secs(120);
+        clock::set_error(0);
+        clock::sleep(5 * MINUTE).await;
+        let time = clock::wall();
+        clock::sleep(MINUTE).await;
+        assert_time(&disk.store(), &etcd, time).await;
+        assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
+        assert_eq!(disk.content().counts.snapshots, 1);
+
+        clock::sleep(8 * HOUR).await;
+        let refusal = fold(&disk.store(), Moment::Time(twice)).await.unwrap_err().to_string();
+        assert!(refusal.contains("showed that time twice"), "{refusal}");
+    });
+}
+
+#[test]
+fn a_step_of_a_year_prunes_nothing() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Idle), disk(LARGE, 50));
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(7 * HOUR).await;
+        clock::set_error(365 * DAY);
+        clock::sleep(HOUR).await;
+        assert!(reaches_back_to(&owner.report(), &etcd, MINUTE), "{:?}", owner.report());
+        let early = Timestamp::parse(&owner.report().windows[0].from).unwrap();
+        assert_time(&disk.store(), &etcd, early + std::time::Duration::from_secs(3600)).await;
+    });
+}
+
+#[test]
+fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
+    // A cap that is too small, and a disk that is too full.
+    for (cap, percent, remedy) in [(300_000, 50, "sizeLimit to 1Mi"), (2_000_000, 80, "free 1 MiB")]
+    {
+        simulate(async |_| {
+            let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, percent));
+            let owner = Owner::start(&etcd, &disk, Cap::Bytes(cap), &[]);
+            clock::sleep(2 * HOUR).await;
+            let (report, peak) = (owner.report(), disk.content().peak);
+            assert!(report.reason == "NoRoom" && report.message.contains(remedy), "{report:?}");
+            assert!(peak <= 300_000, "{peak} bytes");
+            fold(&disk.store(), Moment::Latest).await.unwrap();
+
+            let _owner = if percent == 50 {
+                drop(owner);
+                Owner::start(&etcd, &disk, Cap::Bytes(1 << 20), &[])
+            } else {
+                disk.content().disk.as_mut().unwrap().1 -= 1 << 20;
+                owner
+            };
+            for _ in 0..20 {
+                clock::sleep(5 * MINUTE).await;
+                assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
+            }
+        });
+    }
+}
+
+/// An earlier release has filled the disk with one snapshot and its changes.
+#[test]
+fn a_copy_that_exceeds_its_cap_shrinks_and_goes_on() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Busy), disk(LARGE, 50));
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(4 * HOUR).await;
+        assert!(disk.content().bytes > 2_000_000 && owner.report().snapshots == 1);
+        drop(owner);
+        let owner = Owner::start(&etcd, &disk, Cap::Bytes(1_000_000), &[]);
+        clock::sleep(2 * MINUTE).await;
+        assert!(disk.content().bytes <= 1_000_000 && owner.report().shortened);
+        assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
+    });
+}
