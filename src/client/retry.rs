@@ -26,6 +26,16 @@ pub fn is_slow(error: &kube::Error) -> bool {
     }
 }
 
+/// Whether a request failed for lack of a permission. Admission, as by a ResourceQuota or a webhook,
+/// also refuses with 403, and only the message tells them apart.
+#[must_use]
+pub fn lacks_permission(error: &kube::Error) -> bool {
+    let kube::Error::Api(status) = error else { return false };
+    let has = |text: &str| status.message.contains(text);
+    status.code == 403
+        && (has("User \"") && has("\" cannot ") || has("attempting to grant RBAC permissions"))
+}
+
 /// The pauses of a polling loop. Each is as long as the poll before it took, so that a slow API is
 /// left alone for half of the time, and they double while polls fail.
 pub struct Pace {

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_client::ClientError;
+use etcd_operator_client::retry::lacks_permission;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_pki::PkiError;
 use etcd_operator_types::{ClusterId, MemberId, NodeName};
@@ -72,6 +73,11 @@ impl ControllerError {
     /// Whether the API rejected a write because the object had changed since it was read.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(self, Self::Api { source, .. } if is_conflict(source))
+    }
+
+    /// Whether the controller's Role lacks a rule for the request.
+    pub(crate) fn lacks_permission(&self) -> bool {
+        matches!(self, Self::Api { source, .. } if lacks_permission(source))
     }
 }
 

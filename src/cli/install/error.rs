@@ -1,6 +1,7 @@
 //! Why `install` or `uninstall` failed, and the exit code for it.
 
 use etcd_operator_client::ClientError;
+use etcd_operator_client::retry::lacks_permission;
 
 use crate::output::root_cause;
 use crate::runtime::CommandError;
@@ -46,7 +47,7 @@ impl CommandError for InstallError {
 /// The API server's own message, or the innermost cause of a failed connection.
 pub(crate) fn describe(error: &kube::Error) -> String {
     match error {
-        kube::Error::Api(status) if status.code == 403 => {
+        kube::Error::Api(status) if lacks_permission(error) => {
             format!("{}; use a kubeconfig with the role cluster-admin", status.message)
         }
         error if is_database_full(error) => {

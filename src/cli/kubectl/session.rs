@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_client::retry::is_slow;
+use etcd_operator_client::retry::{is_slow, lacks_permission};
 use etcd_operator_client::{ApiServers, list};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::NamespaceResourceScope;
@@ -114,6 +114,7 @@ impl Session {
     /// Explains a failed request for the resource `what`.
     pub(super) fn explain(&self, what: &str, error: kube::Error) -> KubectlError {
         let (is_slow, url) = (is_slow(&error), self.servers.current());
+        let lacks_permission = lacks_permission(&error);
         match error {
             kube::Error::Api(status) if is_slow => {
                 KubectlError::Slow(format!("the Kubernetes API is slow: {}", status.message))
@@ -121,7 +122,7 @@ impl Session {
             kube::Error::Service(timeout) if is_slow => KubectlError::Slow(timeout.to_string()),
             kube::Error::Api(status) => match status.code {
                 401 => KubectlError::Unauthenticated(status.message),
-                403 => KubectlError::Forbidden(status.message),
+                403 if lacks_permission => KubectlError::Forbidden(status.message),
                 // The object is missing, not its resource type.
                 404 if status.details.as_ref().is_some_and(|details| !details.name.is_empty()) => {
                     KubectlError::NotFound(status.message)
@@ -211,6 +212,11 @@ pub(super) mod tests {
             format!(
                 "{forbidden}\nSee docs/reference/kubectl-plugin.md for the required permissions"
             )
+        );
+        let quota = "etcdbackups \"now\" is forbidden: exceeded quota: none";
+        assert_eq!(
+            explained(403, quota, json!(null)),
+            format!("the API rejected the request: {quota}")
         );
         assert_eq!(
             explained(401, "Unauthorized", json!(null)),

@@ -36,6 +36,17 @@ pub struct Case {
     pub standalone: bool,
     /// Whether no disk has space for a backup.
     pub full_disks: bool,
+    /// What keeps the default backup from being created, until the pivot is complete.
+    pub backup_obstacle: Option<BackupObstacle>,
+}
+
+/// Why the default backup cannot be created.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupObstacle {
+    /// An EtcdBackup of another cluster has its name.
+    NameTaken,
+    /// The API refuses it with 403 and this message.
+    Forbidden(&'static str),
 }
 
 impl Case {
@@ -55,6 +66,7 @@ impl Case {
             boot_is: BootIs::Default,
             standalone: false,
             full_disks: false,
+            backup_obstacle: None,
         }
     }
 }
@@ -83,6 +95,8 @@ pub struct Outcome {
     pub times: BTreeMap<Who, Vec<Instant>>,
     /// Whether the status says that all API servers use relays.
     pub has_relay_endpoint: bool,
+    /// Whether the cluster has the default backup, and its status says so.
+    pub has_default_backup: bool,
     /// The Events, in order.
     pub events: Vec<String>,
     /// The names of the members, as etcd lists them.

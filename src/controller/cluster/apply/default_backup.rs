@@ -1,6 +1,7 @@
 //! Creates the continuous backup that a new datastore gets.
 
 use etcd_operator_api::EtcdBackup;
+use etcd_operator_client::retry::lacks_permission;
 use etcd_operator_plan::backup::default::{self, Action, Facts};
 use etcd_operator_plan::{Decision, Observed};
 use etcd_operator_types::DefaultBackupPhase::{Created, Pending};
@@ -11,20 +12,32 @@ use serde_json::json;
 use crate::cluster::status::events;
 use crate::cluster::view::View;
 use crate::context::Context;
-use crate::error::{ControllerError, api_error};
 use crate::state::Reported;
 
 #[derive(Debug, thiserror::Error)]
 enum CreateError {
-    #[error("{0}; the controller needs the permission to create etcdbackups, and tries again")]
-    Api(#[from] ControllerError),
+    #[error("{0}; add that permission to the controller's Role, as in deploy/rbac-controller.yaml")]
+    NoPermission(String),
+    #[error("{0}; the controller tries again, unless you set spec.defaultBackup to false")]
+    Api(String),
     #[error(
-        "the EtcdBackup {DEFAULT_BACKUP} is not for this cluster; give it another name, or create \
-         a backup yourself and set spec.defaultBackup to false"
+        "the EtcdBackup {DEFAULT_BACKUP} is not for this cluster; re-create it under another name, \
+         or create a backup yourself and set spec.defaultBackup to false"
     )]
     NameTaken,
     #[error(transparent)]
     Invalid(#[from] serde_json::Error),
+}
+
+impl From<kube::Error> for CreateError {
+    fn from(error: kube::Error) -> Self {
+        let lacks_permission = lacks_permission(&error);
+        match error {
+            kube::Error::Api(status) if lacks_permission => Self::NoPermission(status.message),
+            kube::Error::Api(status) => Self::Api(status.message),
+            other => Self::Api(other.to_string()),
+        }
+    }
 }
 
 /// Returns the next `status.defaultBackup`. A failure blocks no step: it is reported in an Event,
@@ -59,7 +72,7 @@ pub(crate) async fn run(
 /// An existing one is left as it is, because an installer may have brought its own.
 async fn create(context: &Context, cluster: &str) -> Result<(), CreateError> {
     let api = context.api::<EtcdBackup>();
-    match api.get_opt(DEFAULT_BACKUP).await.map_err(api_error("reading the default backup"))? {
+    match api.get_opt(DEFAULT_BACKUP).await? {
         Some(existing) if existing.spec.cluster_name == cluster => return Ok(()),
         Some(_) => return Err(CreateError::NameTaken),
         None => {}
@@ -68,6 +81,6 @@ async fn create(context: &Context, cluster: &str) -> Result<(), CreateError> {
         "metadata": {"name": DEFAULT_BACKUP, "labels": {MANAGED_BY.0: MANAGED_BY.1}},
         "spec": {"clusterName": cluster, "continuous": {}},
     }))?;
-    let created = api.create(&PostParams::default(), &backup).await;
-    Ok(created.map(drop).map_err(api_error("creating the default backup"))?)
+    api.create(&PostParams::default(), &backup).await?;
+    Ok(())
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use etcd_operator_api::cluster::Founding;
 use etcd_operator_api::member::{EtcdMember, OrderSpec, RunSpec};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
+use etcd_operator_client::retry::lacks_permission;
 use etcd_operator_client::unique_id;
 use etcd_operator_node::identity;
 use etcd_operator_pki::Ca;
@@ -36,10 +37,14 @@ pub(crate) async fn prepare(context: &Context, view: &View, state: &mut Lifecycl
             Err(ControllerError::Api { source, .. })
                 if is_forbidden(&source) && matches!(action, Action::Claim { .. }) =>
             {
-                state.forbidden = Some(format!(
+                let why = if lacks_permission(&source) {
                     "the controller lacks the permissions that standalone clusters require; run \
-                     kubectl apply -f deploy/standalone.yaml ({source})"
-                ));
+                     kubectl apply -f deploy/standalone.yaml"
+                } else {
+                    "the API refuses the cluster's finalizer or the Secret of its CA; allow it in \
+                     the quota or the policy that is named here"
+                };
+                state.forbidden = Some(format!("{why} ({source})"));
                 if !has_started {
                     break;
                 }

@@ -119,7 +119,7 @@ pub(crate) async fn not_applied(
         Resource::Guards => (
             "GuardsNotApplied",
             "its quorum guards",
-            "until this is fixed, kubectl drain does not protect the quorum; ",
+            "; until this is fixed, kubectl drain does not protect the quorum",
             &mut reported.guards_error,
         ),
     };
@@ -128,9 +128,10 @@ pub(crate) async fn not_applied(
     } else {
         ("without spec.selfHosted", ", as in deploy/standalone.yaml")
     };
-    let note = format!(
-        "{error}; {consequence}an EtcdCluster {subject} needs permissions for {what}{place}"
-    );
+    let mut note = format!("{error}{consequence}");
+    if error.lacks_permission() {
+        note = format!("{note}; an EtcdCluster {subject} needs permissions for {what}{place}");
+    }
     warn_once(context, view, last, reason, note).await;
 }
 

@@ -24,6 +24,8 @@ pub(super) struct Objects {
     all: BTreeMap<Key, Value>,
     /// What each manager applied last, by object and manager.
     applied: BTreeMap<(Key, String), Value>,
+    /// The kind that cannot be created, and the message of the refusal.
+    forbidden: Option<(&'static str, &'static str)>,
     /// Version, type and object of each change.
     pub(super) history: Vec<(u64, &'static str, Key, Value)>,
 }
@@ -70,6 +72,11 @@ impl Store {
         }
         drop(objects);
         self.notify_watchers();
+    }
+
+    /// Refuses to create objects of a kind with this message, or ends that.
+    pub(crate) fn forbid(&self, plural: &'static str, message: Option<&'static str>) {
+        self.objects().forbidden = message.map(|message| (plural, message));
     }
 
     /// An object, if it is there.
@@ -203,6 +210,9 @@ impl Objects {
             }
             Method::GET => self.all.get(&request.key()).cloned().ok_or_else(not_found),
             Method::POST => {
+                if let Some((_, message)) = self.forbidden.filter(|it| it.0 == request.plural) {
+                    return Err(Refused(StatusCode::FORBIDDEN, "Forbidden", message.to_owned()));
+                }
                 let name = request.body["metadata"]["name"].as_str().unwrap_or_default().to_owned();
                 let name =
                     if name.is_empty() { format!("generated-{}", self.version) } else { name };

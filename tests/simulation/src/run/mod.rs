@@ -14,13 +14,13 @@ use etcd_operator_model::raft::Raft;
 use etcd_operator_model::world::{ip, url};
 use etcd_operator_model::{Ms, World, checks};
 use etcd_operator_types::Timestamp;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 use crate::api_server::Store;
 use crate::calls::Calls;
-use crate::case::{After, BootIs, Case, Outcome, Who};
+use crate::case::{After, BackupObstacle, BootIs, Case, Outcome, Who};
 use crate::disk::{Disks, OrderCheck};
 use crate::installer::Machine;
 use crate::versions::convert;
@@ -143,6 +143,18 @@ impl<'a> Simulation<'a> {
         disks.are_full = case.full_disks;
         let store = Store::new();
         objects::install(&store, &world, case);
+        match case.backup_obstacle {
+            Some(BackupObstacle::NameTaken) => {
+                let theirs = json!({
+                    "apiVersion": "etcd.database.coreos.com/v1beta2",
+                    "kind": "EtcdBackup",
+                    "spec": {"clusterName": "other", "suspend": true},
+                });
+                store.put("etcdbackups", NAMESPACE, "default", theirs);
+            }
+            Some(BackupObstacle::Forbidden(message)) => store.forbid("etcdbackups", Some(message)),
+            None => {}
+        }
         let mut simulation = Self::of(case, world.now, world, store, disks);
         let installer = (case.boot_is == BootIs::Process).then_some(Who::Installer);
         for who in simulation.pods().into_iter().chain(installer) {
@@ -156,6 +168,11 @@ impl<'a> Simulation<'a> {
     async fn resume(&mut self) -> Outcome {
         let before = self.etcd_processes();
         let mut complete = true;
+        match self.case.backup_obstacle {
+            Some(BackupObstacle::NameTaken) => self.store.delete_all("etcdbackups"),
+            Some(BackupObstacle::Forbidden(_)) => self.store.forbid("etcdbackups", None),
+            None => {}
+        }
         if self.case.after != After::Nothing {
             match self.case.after {
                 After::Upgrade => self.upgrade().await,
@@ -188,11 +205,14 @@ impl<'a> Simulation<'a> {
         }
         let mut world = lock(&self.world);
         checks::acked_writes_present(&mut world);
+        let backup = self.store.get("etcdbackups", NAMESPACE, "default").unwrap_or_default();
         Outcome {
             violations: world.trace.violations.clone(),
             failed_writes: world.trace.failed.len(),
             keeper_upgrades: self.keeper_upgrades.clone(),
             has_relay_endpoint: self.cluster()["status"]["relayEndpoint"].is_string(),
+            has_default_backup: backup["spec"]["clusterName"] == CLUSTER
+                && self.cluster()["status"]["defaultBackup"] == "Created",
             events: self.store.notes(),
             members: world.raft.config.iter().map(|m| m.name.clone()).collect(),
             log: self.log(&world),

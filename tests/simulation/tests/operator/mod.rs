@@ -6,6 +6,7 @@
 //! make no difference.
 
 mod changes;
+mod default_backup;
 mod eviction;
 mod keeper_upgrade;
 mod pivot;
