@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMemberSpec, Role};
 use etcd_operator_client::clock;
+use etcd_operator_plan::kubeadm::cleanup::{self, Action};
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
 
@@ -43,11 +44,11 @@ async fn withdraw(context: &Context) -> Result<bool> {
         all.iter().filter(|it| it.spec.kubeadm.as_ref().is_some_and(|it| !it.uninstall));
     for cluster in BTreeSet::from_iter(installed.map(|member| &member.spec.cluster_name)) {
         let members = members::list(context, cluster).await?;
-        if clusters::find(context, cluster).await?.is_some() {
-            continue;
-        }
-        if !kubeadm::are_only_checked(&members) {
-            is_done = false;
+        let is_deleted = clusters::find(context, cluster).await?.is_none();
+        let observed = Vec::from_iter(members.iter().map(kubeadm::for_cleanup));
+        let action = cleanup::decide(is_deleted.then_some(observed.as_slice()));
+        is_done &= action != Action::Wait;
+        if action != Action::Uninstall {
             continue;
         }
         let edit = |spec: &mut EtcdMemberSpec| {

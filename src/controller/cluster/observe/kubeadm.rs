@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_api::cluster::AdoptionStatus;
 use etcd_operator_api::member::{EtcdMember, KubeadmStatus, RestartSpec, Role};
+use etcd_operator_plan::kubeadm::cleanup;
 use etcd_operator_plan::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
 use etcd_operator_types::{AdoptionPhase, KeeperReason, NodeName, Timestamp, names, url};
 use k8s_openapi::api::core::v1::Node;
@@ -57,13 +58,13 @@ fn is_touched(member: &EtcdMember) -> bool {
         || member.kubeadm_status().is_some_and(|it| it.held || !it.failure.is_empty())
 }
 
-/// Whether no takeover was requested, and no node with the operator's files has the stand-in.
-pub(crate) fn are_only_checked(members: &[EtcdMember]) -> bool {
-    members.iter().all(|member| {
-        let has_original = member.manifest().is_some_and(|manifest| !manifest.stand_in);
-        let has_no_files = member.kubeadm_status().is_some_and(|status| !status.installed);
-        member.spec.kubeadm.is_some() && !is_touched(member) && (has_original || has_no_files)
-    })
+pub(crate) fn for_cleanup(member: &EtcdMember) -> cleanup::Member {
+    let has_original = member.manifest().is_some_and(|manifest| !manifest.stand_in);
+    let has_no_files = member.kubeadm_status().is_some_and(|status| !status.installed);
+    cleanup::Member {
+        is_touched: is_touched(member),
+        is_left_to_kubeadm: member.spec.kubeadm.is_some() && (has_original || has_no_files),
+    }
 }
 
 /// Whether kubeadm's own pod runs the member, and so does not follow its order.
@@ -268,6 +269,10 @@ mod tests {
         let status = |held: bool, stand_in: bool| {
             let manifest = json!({"standIn": stand_in, "image": "", "digest": "", "address": "", "quotaBackendBytes": 0});
             json!({"installed": true, "held": held, "manifest": manifest})
+        };
+        let are_only_checked = |members: &[EtcdMember]| {
+            let observed = Vec::from_iter(members.iter().map(for_cleanup));
+            cleanup::decide(Some(&observed)) == cleanup::Action::Uninstall
         };
         let with = |other| are_only_checked(&[member(status(false, false)), member(other)]);
         assert!(with(status(false, false)) && with(json!({"installed": false})));
