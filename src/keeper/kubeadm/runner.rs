@@ -72,7 +72,9 @@ impl Kubeadm {
 
     fn leave_to_kubeadm(&mut self, keeper: &mut Keeper, facts: &Facts) -> Next {
         consume_request(keeper);
-        if facts.role == KeeperRole::Failed && has_stopped_nothing(keeper) {
+        if facts.role == KeeperRole::Failed
+            && has_stopped_nothing(&keeper.file.state, &keeper.paths)
+        {
             tracing::warn!("kubeadm's etcd was not stopped in time; waiting for another request");
         } else if facts.role == KeeperRole::Failed {
             let stalled = format!("the keeper could not run etcd: {}", keeper.file.state.message);

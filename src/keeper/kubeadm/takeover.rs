@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_node::contract::{Order, Takeover};
+use etcd_operator_node::contract::{Order, Paths, State, Takeover};
 use etcd_operator_node::{disk, files, relay};
 use etcd_operator_types::url::strict_address;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
@@ -80,12 +80,11 @@ fn current_takeover(keeper: &Keeper) -> Option<Takeover> {
 
 /// Whether a takeover still waits for an etcd that the agent has not signalled. Giving it up is no
 /// failure, because repeating it costs the API nothing.
-pub(super) fn has_stopped_nothing(keeper: &Keeper) -> bool {
-    let state = &keeper.file.state;
+pub(super) fn has_stopped_nothing(state: &State, paths: &Paths) -> bool {
     state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.is_on_trial)
         && state.reason() == Some(KeeperReason::Adopting)
         // A file that cannot be read may record a signal.
-        && files::read::<Takeover>(&keeper.paths.takeover())
+        && files::read::<Takeover>(&paths.takeover())
             .is_ok_and(|file| file.is_none_or(|takeover| !state.has_consumed(&takeover.id)))
 }
 
@@ -93,4 +92,39 @@ pub(super) fn has_stopped_nothing(keeper: &Keeper) -> bool {
 pub(super) async fn is_peer_port_open(order: &Order) -> bool {
     let Some(address) = strict_address(&order.etcd.peer_url) else { return false };
     matches!(timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use etcd_operator_node::contract::KubeadmState;
+
+    use super::*;
+
+    #[test]
+    fn a_takeover_is_repeated_only_if_the_agent_is_known_to_have_signalled_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path(), dir.path(), "kube-system", "kube-etcd");
+        let state = State {
+            reason: KeeperReason::Adopting.to_string(),
+            consumed: vec!["adopt-2".into()],
+            kubeadm: Some(KubeadmState { is_on_trial: true, ..KubeadmState::default() }),
+            ..State::default()
+        };
+        assert!(has_stopped_nothing(&state, &paths), "there is no record");
+        fs::create_dir_all(paths.takeover().parent().unwrap()).unwrap();
+        for (record, expected) in [
+            (r#"{"id": "adopt-1", "connections": 1}"#, true),
+            (r#"{"id": "adopt-2", "connections": 1}"#, false),
+            (r#"{"id": "ado"#, false),
+            ("", false),
+        ] {
+            fs::write(paths.takeover(), record).unwrap();
+            assert_eq!(has_stopped_nothing(&state, &paths), expected, "{record}");
+        }
+        fs::remove_file(paths.takeover()).unwrap();
+        fs::create_dir(paths.takeover()).unwrap();
+        assert!(!has_stopped_nothing(&state, &paths), "reading it fails");
+    }
 }
