@@ -39,7 +39,8 @@ pub(super) async fn clean_up(
             // The write fails if an adoption was requested since the read. The next poll shows that.
             let metadata = json!({"resourceVersion": cluster.resource_version()});
             let patch = json!({"metadata": metadata, "spec": {"kubeadm": {"release": true}}});
-            let _ = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
+            let written = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
+            is_requested = written.is_ok();
         } else {
             break;
         }
@@ -69,7 +70,61 @@ pub(super) fn kubeadm_runs_all(adoption: &AdoptionStatus) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::future::ready;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+    use http::{Method, StatusCode};
+
     use super::*;
+
+    /// Gets the method, and whether the release was requested.
+    type Respond = fn(&Method, bool) -> StatusCode;
+
+    /// Cleans up after a check whose pods never go.
+    async fn time_out(respond: Respond) -> KubeadmError {
+        let is_released = Arc::new(AtomicBool::new(false));
+        let serve = move |method: Method| {
+            let code = respond(&method, is_released.load(Relaxed));
+            is_released.fetch_or(method == Method::PATCH && code.is_success(), Relaxed);
+            let cluster = json!({
+                "metadata": {},
+                "spec": {"kubeadm": {"checkOnly": true, "release": is_released.load(Relaxed)}},
+                "status": {
+                    "kubeadm": {"phase": "Checking", "nodes": [{"name": "cp1", "state": "Kubeadm"}]},
+                },
+            });
+            ready((code, if code.is_success() { cluster.to_string() } else { String::new() }))
+        };
+        let client = kube::Client::new(axum::Router::<()>::new().fallback(serve), "kube-system");
+        let finding = KubeadmError::Blocked { reason: "Finding".into(), message: "why".into() };
+        clean_up(&Api::default_namespaced(client), "kube-etcd", finding).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cleanup_that_times_out_keeps_the_finding_and_says_whether_the_check_goes_on() {
+        let (ok, failed) = ("Run the command again", "The operator continues");
+        let cases: [(Respond, &str); 3] = [
+            (|_, _| StatusCode::OK, ok),
+            (
+                |_, is_released| if is_released { StatusCode::BAD_GATEWAY } else { StatusCode::OK },
+                ok,
+            ),
+            (
+                |method, _| {
+                    if method == Method::GET { StatusCode::OK } else { StatusCode::CONFLICT }
+                },
+                failed,
+            ),
+        ];
+        for (respond, next_step) in cases {
+            let error = time_out(respond).await.to_string();
+            assert!(
+                error.starts_with("blocked (Finding): why") && error.contains(next_step),
+                "{error}"
+            );
+        }
+    }
 
     #[test]
     fn a_cluster_that_may_be_adopted_is_not_released() {
