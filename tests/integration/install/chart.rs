@@ -218,7 +218,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
         ))
     };
     cluster.run(&format!("cp -rL {ROOT}/deploy/chart .")).ok();
-    helm("").fails(1, &["Secret kube-system/etcd-ca does not exist"]);
+    helm("").fails(1, &["Secret kube-system/etcd-ca does not exist", "kubeadm.enabled=true"]);
     let discovered = objects(
         &cluster
             .first_install(
@@ -232,7 +232,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     assert_eq!(cluster.settings("kube-system"), discovered["ConfigMap etcd-operator"]["data"]);
     cluster.install("").fails(3, &["use helm upgrade"]);
     cluster.run("etcd-operator uninstall").fails(3, &["use helm uninstall"]);
-    cluster.run("etcd-operator adopt").fails(6, &["Helm release op"]);
+    cluster.run("etcd-operator adopt").fails(6, &["Helm release op", "kubeadm.enabled=true first"]);
 
     cluster.pretend_pivot("kube-system", "kube-etcd", "etcd-ca");
     let secret = cluster.get("kube-system", "secret/etcd-ca")["data"].clone();
@@ -266,6 +266,34 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     helm("--set etcdRepository=registry.example/etcd").fails(1, &["set paths.dataRoot=/mnt/etcd"]);
     helm(values).ok();
     assert!(cluster.mounts("kube-system").contains(&"/mnt/etcd".to_owned()));
+}
+
+#[test]
+#[ignore = "needs etcd, Kubernetes and helm"]
+fn a_release_that_adopts_keeps_its_values_and_takes_no_flags_of_adopt() {
+    let cluster = Cluster::up();
+    let helm = |values: &str| {
+        cluster.run(&format!(
+            "helm upgrade --install op {ROOT}/deploy/chart -n kube-system \
+             --set image.repository=operator,{values}"
+        ))
+    };
+    helm("kubeadm.enabled=true").ok();
+    cluster.run("etcd-operator adopt --image other:v2").fails(6, &["use its values instead"]);
+
+    cluster.run("kubectl wait --for=condition=Established crd --all").ok();
+    cluster.create(&json!({
+        "apiVersion": "etcd.database.coreos.com/v1beta2",
+        "kind": "EtcdCluster",
+        "metadata": {"name": "kube-etcd", "namespace": "kube-system"},
+        "spec": {"size": 1, "kubeadm": {}},
+    }));
+    // Without this Secret, another check refuses first.
+    cluster.run("kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key").ok();
+    for values in ["kubeadm.enabled=false", "kubeadm.enabled=true,clusterName=other"] {
+        helm(values).fails(1, &["set kubeadm.enabled=true and clusterName=kube-etcd"]);
+    }
+    helm("kubeadm.enabled=true").ok();
 }
 
 #[test]
