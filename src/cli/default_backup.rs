@@ -1,11 +1,19 @@
 //! The commands' part in the default backup, which the controller creates.
 
 use clap::Args;
+use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_types::DefaultBackupPhase;
 use etcd_operator_types::names::{DEFAULT_BACKUP as NAME, MANAGED_BY};
 use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt as _};
+
+use crate::{events, links};
+
+/// The reason of the controller's Event.
+pub(crate) const NOT_CREATED: &str = "DefaultBackupNotCreated";
+/// The Event has expired, or the user may not list it.
+const NO_EVENT: &str = "the controller's log has the cause";
 
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DefaultBackup {
@@ -26,21 +34,39 @@ impl DefaultBackup {
         if self.spec().or(cluster.spec.default_backup) == Some(false) {
             return None;
         }
-        Some(match cluster.status?.default_backup() {
+        Some(match cluster.status.as_ref()?.default_backup() {
             Some(DefaultBackupPhase::Created) => {
                 format!("The cluster has the EtcdBackup {NAME}. See `kubectl etcd backups`.")
             }
-            Some(DefaultBackupPhase::Pending) => format!(
-                "Warning: the EtcdBackup {NAME} was not created yet; see the Events of \
-                 EtcdCluster {name}"
-            ),
+            Some(DefaultBackupPhase::Pending) => {
+                let why = why_missing(&api.clone().into_client(), &cluster).await;
+                warning(why.as_deref().unwrap_or(NO_EVENT))
+            }
             None => format!(
                 "Warning: the operator has created no EtcdBackup. If `kubectl etcd backups` lists \
                  none, see {}",
-                crate::links::BACKUP
+                links::BACKUP
             ),
         })
     }
+}
+
+/// Why the default backup is not created although it is due. It is also Pending during the whole
+/// pivot or adoption, which is no fault.
+pub(crate) async fn why_missing(client: &Client, cluster: &EtcdCluster) -> Option<String> {
+    let status = cluster.status.as_ref()?;
+    if status.default_backup() != Some(DefaultBackupPhase::Pending) {
+        return None;
+    }
+    let is_due = is_true(&status.conditions, ConditionType::Ready);
+    let event = events::last_warning(client, cluster, Some(NOT_CREATED)).await;
+    event.or_else(|| is_due.then(|| NO_EVENT.to_owned()))
+}
+
+/// The warning of a command, for a cause from [`why_missing`].
+pub(crate) fn warning(why: &str) -> String {
+    let runbook = links::reason(NOT_CREATED);
+    format!("Warning: the EtcdBackup {NAME} was not created: {why}. See {runbook}")
 }
 
 /// Deletes the object, if the operator has created it. Its files stay.

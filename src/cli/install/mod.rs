@@ -17,8 +17,9 @@ mod manifests;
 mod names;
 pub(crate) mod objects;
 pub(crate) mod paths;
+pub(crate) mod pods;
 pub(crate) mod rollout;
-pub(crate) mod scheduling;
+mod scheduling;
 pub(crate) mod settings;
 pub mod uninstall;
 

@@ -7,19 +7,20 @@ use etcd_operator_client::clock;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{Event, Node, Pod};
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, LogParams};
 use kube::{Api, Client, ResourceExt as _};
 
 use super::error::{InstallError, describe};
 use super::installed::CONTROL_PLANE_LABEL;
+use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
-use super::{manifests, scheduling};
+use super::pods::{self, COMPONENT_LABEL, node_of};
+use crate::events;
 use crate::output::{count, errln};
 use crate::progress::Follower;
 
-const COMPONENT_LABEL: &str = "app.kubernetes.io/component";
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
 
@@ -66,7 +67,7 @@ pub(super) async fn operator_running(
         match &state {
             Ok(state) if state.is_running() => return Ok(state.summary()),
             Ok(state) => {
-                let new = state.unschedulable().filter(|it| reported.insert(it.clone()));
+                let new = state.obstacles().filter(|it| reported.insert(it.clone()));
                 new.for_each(|problem| follower.print(&problem));
             }
             // The API may be restarting.
@@ -96,6 +97,8 @@ struct State {
     agent: DaemonSet,
     /// The controllers and agents on reachable nodes.
     pods: Vec<Pod>,
+    /// Why the workloads have too few pods.
+    missing_pods: Vec<String>,
     /// Control-plane nodes whose kubelet does not report. Their agents cannot be waited for.
     unreachable: Vec<String>,
     leader: Option<String>,
@@ -109,7 +112,7 @@ impl State {
             nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
-        let ours = ListParams::default().labels(scheduling::OPERATOR_PODS);
+        let ours = ListParams::default().labels(pods::OPERATOR_PODS);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
         pods.retain(|pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
@@ -117,7 +120,9 @@ impl State {
                 && !node_of(pod).is_some_and(|node| unreachable.iter().any(|name| name == node))
         });
         let lease = Api::<Lease>::namespaced(client.clone(), namespace).get_opt(LEASE).await?;
+        let of_agent = pods::of_daemon_set(client, &agent).await;
         Ok(Self {
+            missing_pods: pods::of_deployment(&controller).into_iter().chain(of_agent).collect(),
             controller,
             agent,
             pods,
@@ -130,14 +135,9 @@ impl State {
         self.pending_rollouts().is_empty() && self.pods.iter().all(is_ready) && self.has_leader()
     }
 
-    /// A DaemonSet that matches no node has no pod, so the scheduler says nothing about it.
-    fn unschedulable(&self) -> impl Iterator<Item = String> {
-        let status = self.agent.status.clone().unwrap_or_default();
-        let has_no_node = status.observed_generation == self.agent.metadata.generation
-            && status.desired_number_scheduled == 0;
-        self.pods.iter().filter_map(scheduling::failure).chain(has_no_node.then(|| {
-            format!("DaemonSet {AGENT} matches no node; check its nodeSelector, affinity and tolerations")
-        }))
+    /// What will not resolve by waiting.
+    fn obstacles(&self) -> impl Iterator<Item = String> {
+        self.pods.iter().filter_map(pods::unschedulable).chain(self.missing_pods.iter().cloned())
     }
 
     fn has_leader(&self) -> bool {
@@ -155,13 +155,7 @@ impl State {
         if status.observed_generation < self.controller.metadata.generation {
             pending.push(unobserved(&format!("Deployment {CONTROLLER}")));
         } else if done < wanted {
-            let mut conditions = status.conditions.iter().flatten();
-            let failure = conditions.find(|condition| condition.type_ == "ReplicaFailure");
-            let cause = failure.and_then(|it| Some(format!(": {}", it.message.as_ref()?)));
-            pending.push(format!(
-                "{done} of {wanted} controllers are up to date and available{}",
-                cause.unwrap_or_default()
-            ));
+            pending.push(format!("{done} of {wanted} controllers are up to date and available"));
         }
 
         let status = self.agent.status.clone().unwrap_or_default();
@@ -192,8 +186,8 @@ impl State {
 
     async fn problems(&self, client: &Client, namespace: &str) -> Vec<String> {
         let mut problems = self.pending_rollouts();
-        problems.extend(self.unschedulable());
-        for pod in self.pods.iter().filter(|it| !is_ready(it) && scheduling::failure(it).is_none())
+        problems.extend(self.obstacles());
+        for pod in self.pods.iter().filter(|it| !is_ready(it) && pods::unschedulable(it).is_none())
         {
             let place = node_of(pod).map(|node| format!(" on {node}")).unwrap_or_default();
             let why = why_not_ready(client, namespace, pod).await;
@@ -215,14 +209,8 @@ pub(crate) fn is_unreachable(node: &Node) -> bool {
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref()
-}
-
 fn is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    pod.metadata.deletion_timestamp.is_none()
-        && conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
+    pod.metadata.deletion_timestamp.is_none() && pods::is_ready(pod)
 }
 
 /// The most specific evidence there is: a crashed container's last log line, the kubelet's message,
@@ -244,17 +232,13 @@ async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
         let detail = log.or(exit.message.clone()).or(exit.reason.clone()).unwrap_or_default();
         return format!("exited with code {}: {}", exit.exit_code, detail.trim());
     }
+    if let Some(obstacle) = pods::obstacle(pod) {
+        return obstacle;
+    }
     let waiting = container
         .and_then(|container| container.state.as_ref()?.waiting.clone())
         .unwrap_or_default();
-    if let (Some(reason), Some(message)) = (&waiting.reason, &waiting.message) {
-        return format!("{reason}: {message}");
-    }
-    let warnings = ListParams::default()
-        .fields(&format!("involvedObject.name={},type=Warning", pod.name_any()));
-    let events = Api::<Event>::namespaced(client.clone(), namespace).list(&warnings).await;
-    let last = events.into_iter().flatten().max_by_key(|event| event.last_timestamp.clone());
-    let message = last.and_then(|event| event.message);
+    let message = events::last_warning(client, pod, None).await;
     let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
     message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

@@ -1,18 +1,9 @@
-//! On which nodes the operator's pods run, and why one runs on none.
+//! On which nodes the operator's pods run.
 
-use k8s_openapi::api::core::v1::Pod;
-use kube::api::ListParams;
-use kube::{Api, ResourceExt as _};
 use serde_json::Value;
 
 use super::installed::CONTROL_PLANE_LABEL;
 use super::objects::set;
-
-/// Selects the controllers and the agents.
-pub(crate) const OPERATOR_PODS: &str =
-    "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in (controller,agent)";
-/// Also selects the quorum guards.
-pub(crate) const ALL_PODS: &str = "app.kubernetes.io/name=etcd-operator";
 
 const POD: &str = "/spec/template/spec";
 const SELECTOR: &str = "/spec/template/spec/nodeSelector";
@@ -38,21 +29,6 @@ pub(super) fn keep_nodes(workload: &mut Value, installed: &Value) {
         }
     }
     set(workload, SELECTOR, selector);
-}
-
-/// The scheduler's reason, if it has found no node for the pod.
-pub(super) fn failure(pod: &Pod) -> Option<String> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let failed = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")?;
-    let why = failed.message.as_ref().or(failed.reason.as_ref())?;
-    Some(format!("pod {} cannot be scheduled: {why}", pod.name_any()))
-}
-
-/// The same for all pods with these labels. It is empty if they cannot be listed, because the
-/// commands that ask also work without that permission.
-pub(crate) async fn failures(pods: &Api<Pod>, labels: &str) -> Vec<String> {
-    let pods = pods.list(&ListParams::default().labels(labels).fields("spec.nodeName=")).await;
-    pods.iter().flatten().filter_map(failure).collect()
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_api::backup::{Copy, Recording};
-use etcd_operator_api::{EtcdBackup, EtcdBackupSpec};
+use etcd_operator_api::{EtcdBackup, EtcdBackupSpec, EtcdCluster};
 use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_controller::BackupReason;
@@ -16,9 +16,12 @@ use serde_json::json;
 
 use super::error::KubectlError;
 use super::format::{age, name_suffix, print_json};
+use super::lease;
+use super::recorders::{self, Agents};
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
+use crate::default_backup;
 use crate::links::BACKUP;
 use crate::output::{Format, Output, errln, print, size, table};
 
@@ -97,7 +100,16 @@ impl List {
     pub(super) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
         let mut backups: Vec<EtcdBackup> = session.list(&ListParams::default()).await?;
         backups.sort_by_key(ResourceExt::name_any);
+        if backups.iter().flat_map(|it| &it.status).any(|it| !it.recordings.is_empty()) {
+            let leadership = lease::leadership(session).await?;
+            recorders::verify(&mut backups, &Agents::list(session).await, leadership, clock::now());
+        }
         show(self.format, &backups)?;
+        for cluster in session.list::<EtcdCluster>(&ListParams::default()).await.iter().flatten() {
+            if let Some(why) = default_backup::why_missing(&session.client(), cluster).await {
+                errln!("{}", default_backup::warning(&why));
+            }
+        }
         Ok(Verdict::Healthy)
     }
 }
@@ -221,7 +233,6 @@ fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String 
         rows.push([copy.name.clone(), place.clone(), snapshots, size, first]);
         rows.extend(windows.map(|window| ["", "", "", "", &window].map(str::to_owned)));
         let problem = match (copy.reason.as_str(), copy.message.as_str()) {
-            ("", _) if copy.is_silent(now) => Some("the recorder has stopped reporting".into()),
             ("", "") => None,
             ("", message) => Some(message.to_owned()),
             (reason, message) => Some(format!("{reason}: {message}")),

@@ -54,6 +54,8 @@ pub(super) enum KubectlError {
         links::alert("EtcdNotManaged")
     )]
     NoCluster { namespace: String },
+    #[error("{error}\nWarnings:\n- {}", .problems.join("\n- "))]
+    WithPodProblems { error: Box<Self>, problems: Vec<String> },
     #[error("there is no EtcdCluster {name} in namespace {namespace}, only: {names}")]
     NoSuchCluster { name: String, namespace: String, names: String },
     #[error("there are several EtcdClusters; select one with --cluster: {names}")]

@@ -11,6 +11,7 @@ mod logs;
 mod members;
 mod move_leader;
 mod past;
+mod recorders;
 mod restore;
 mod session;
 mod status;

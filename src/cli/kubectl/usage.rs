@@ -14,10 +14,9 @@ use kube::api::ListParams;
 use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
+use crate::install::pods::AGENTS;
 use crate::output::{Format, errln};
 use crate::usage::show;
-
-const AGENTS: &str = "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component=agent";
 
 #[derive(Args)]
 pub(super) struct ShowUsage {

@@ -26,10 +26,9 @@ use std::time::Duration;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{ApiServers, clock};
-use k8s_openapi::api::core::v1::Pod;
-use kube::Api;
+use kube::{Api, Client};
 
-use crate::install::scheduling;
+use crate::install::pods;
 use crate::progress::screen::{Screen, redraw};
 use crate::runtime;
 pub use args::PivotArgs;
@@ -44,7 +43,7 @@ use watch::Watch;
 
 /// How often the EtcdMembers are listed.
 const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
-/// How often the operator's pods without a node are listed.
+/// How often the operator's pods are checked.
 const LIST_PODS_EVERY: Duration = Duration::from_secs(5);
 
 /// Runs the command.
@@ -61,7 +60,6 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     let servers = ApiServers::connect(&args.api.clone().into()).await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
-    let pods: Api<Pod> = Api::namespaced(servers.client(), &args.namespace);
     let (generation, was_pivoted) = cluster::create_or_update(&api, &args).await?;
     let (reporter, stops_boot) = (&Reporter::start(&args, &screen, generation), &Cell::new(false));
     let watch = Watch {
@@ -78,7 +76,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         outcome = watch.run() => outcome,
         () = interrupted(stops_boot, reporter) => Outcome::Interrupted,
         never = list_members(&members, &args.name, reporter) => match never {},
-        never = report_unschedulable(&pods, reporter) => match never {},
+        never = report_pods(servers.client(), &args, reporter) => match never {},
         never = redraw(|| reporter.draw()) => match never {},
     };
     reporter.close(&outcome);
@@ -124,11 +122,11 @@ async fn list_members(api: &Api<EtcdMember>, cluster: &str, reporter: &Reporter<
     }
 }
 
-/// A controller that has no node cannot say so in the status.
-async fn report_unschedulable(pods: &Api<Pod>, reporter: &Reporter<'_>) -> Infallible {
+/// A controller that does not run cannot say so in the status.
+async fn report_pods(client: Client, args: &PivotArgs, reporter: &Reporter<'_>) -> Infallible {
     let mut reported = BTreeSet::new();
     loop {
-        for failure in scheduling::failures(pods, scheduling::OPERATOR_PODS).await {
+        for failure in pods::problems(&client, &args.namespace, &args.name).await {
             if reported.insert(failure.clone()) {
                 reporter.note(&format!("Warning: {failure}"));
             }

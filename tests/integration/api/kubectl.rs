@@ -101,6 +101,8 @@ pub fn the_plugin_reports_and_changes_objects(api: &Api) {
     });
     api.ok(&["apply", "--server-side", "--force-conflicts", "-f", "-"], Some(&lease));
     a_healthy_cluster_is_shown(&admin);
+    a_missing_default_backup_is_explained(&admin);
+    a_recording_reaches_the_present_only_while_its_agent_runs(&admin);
     backup_waits_for_completion(&admin);
     move_leader_and_defrag_annotate_and_wait(&admin);
     restore_waits_until_the_restored_data_drops_its_object(&admin);
@@ -194,6 +196,73 @@ fn a_healthy_cluster_is_shown(admin: &User) {
         serde_json::from_str(&admin.expect(&["members", "-o", "json"], 0, &[])).unwrap();
     assert_eq!((members.as_array().unwrap().len(), &members[2]["node"]), (3, &json!("cp3")));
     admin.expect(&["logs", "cp9"], 1, &["c has no member or node named cp9"]);
+}
+
+fn a_missing_default_backup_is_explained(admin: &User) {
+    let both_say = |why: &str| {
+        for command in ["status", "backups"] {
+            admin.expect(&[command], 0, &["DefaultBackupNotCreated", why]);
+        }
+    };
+    admin.set_status(&["etcd", "c"], &json!({"defaultBackup": "Pending"}));
+    both_say("the controller's log");
+    let uid = ["get", "etcd", "c", "-n", NAMESPACE, "-o", "jsonpath={.metadata.uid}"];
+    let uid = admin.api.ok(&uid, None);
+    for (name, second, note) in [("a", 2, "exceeded quota"), ("b", 1, "an earlier cause")] {
+        admin.api.create(&json!({
+            "apiVersion": "events.k8s.io/v1",
+            "kind": "Event",
+            "metadata": {"name": name, "namespace": NAMESPACE},
+            "regarding": {"kind": "EtcdCluster", "namespace": NAMESPACE, "uid": uid},
+            "eventTime": format!("2026-01-01T00:00:0{second}.000000Z"),
+            "reportingController": "etcd-operator",
+            "reportingInstance": "test",
+            "type": "Warning",
+            "action": "DefaultBackupNotCreated",
+            "reason": "DefaultBackupNotCreated",
+            "note": note,
+        }));
+    }
+    both_say("exceeded quota");
+    admin.set_status(&["etcd", "c"], &json!({"defaultBackup": "Created"}));
+    assert!(!admin.expect(&["status"], 0, &[]).contains("DefaultBackupNotCreated"));
+}
+
+/// The test stands in for the controller and the kubelet.
+fn a_recording_reaches_the_present_only_while_its_agent_runs(admin: &User) {
+    let api = admin.api;
+    api.create(&json!({
+        "apiVersion": "etcd.database.coreos.com/v1beta2",
+        "kind": "EtcdBackup",
+        "metadata": {"name": "default", "namespace": NAMESPACE},
+        "spec": {"clusterName": "c", "continuous": {}},
+    }));
+    // The report cannot grow too old, however long the test takes.
+    let (past, future) = ("2020-01-01T00:00:00Z", "2100-01-01T00:00:00Z");
+    let window = json!({"from": past, "until": past, "firstRevision": 1, "lastRevision": 2});
+    let copy = json!({"name": "default", "node": "cp1", "path": "/b", "time": future, "windows": [window]});
+    admin.set_status(&["etcdbackup", "default"], &json!({"recordings": [copy]}));
+    let down = ["AgentSilent: no agent is running on cp1"];
+    assert!(!admin.expect(&["backups"], 0, &down).contains(" to now"));
+    admin.expect(&["status"], 0, &down);
+
+    api.ok(&["create", "serviceaccount", "agent", "-n", NAMESPACE], None);
+    let labels =
+        json!({"app.kubernetes.io/name": "etcd-operator", "app.kubernetes.io/component": "agent"});
+    api.create(&json!({
+        "apiVersion": "v1",
+        "kind": "Pod",
+        "metadata": {"name": "agent", "namespace": NAMESPACE, "labels": labels},
+        "spec": {
+            "nodeName": "cp1",
+            "serviceAccountName": "agent",
+            "containers": [{"name": "agent", "image": "agent"}],
+        },
+    }));
+    let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    admin.set_status(&["pod", "agent"], &ready);
+    admin.expect(&["backups"], 0, &[" to now"]);
+    api.ok(&["delete", "pod", "agent", "-n", NAMESPACE, "--force"], None);
 }
 
 /// The test stands in for the controller, because there is no etcd.
@@ -421,5 +490,5 @@ fn missing_permissions_are_reported(admin: &User) {
     // RBAC changes take a moment to apply.
     let status = || jane.run(&["status"]);
     wait_for("the role to apply", || status().2, || (status().0 == 0).then_some(()));
-    jane.expect(&["backups"], 0, &["now"]);
+    jane.expect(&["backups"], 0, &["now", "RecorderUnknown", "cannot list resource \"pods\""]);
 }

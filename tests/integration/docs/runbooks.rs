@@ -21,6 +21,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
         "src/controller",
         &[
             "ClientsNotServed",
+            "DefaultBackupNotCreated",
             "DrillFailed",
             "DrillSucceeded",
             "EndpointsNotPublished",
@@ -30,7 +31,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
             "Recovered",
         ],
     ),
-    ("src/cli/kubectl", &["UnderWay"]),
+    ("src/cli/kubectl", &["RecorderUnknown", "UnderWay"]),
 ];
 
 /// The kinds of the steps that are reported as Events.

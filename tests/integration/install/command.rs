@@ -151,10 +151,52 @@ fn a_pod_that_cannot_be_scheduled_is_reported_at_once() {
     // This line comes from the first poll, and not from the timeout.
     let progress = format!("Still waiting: {expected}");
     cluster.run("etcd-operator install --timeout 0").fails(4, &[&progress, "matches no node"]);
+    let no_cluster = "there is no EtcdCluster";
+    cluster.run("etcd-operator ctl status").fails(1, &[no_cluster, &expected]);
     for command in ["pivot --boot-endpoint https://192.0.2.1:12379 --timeout 10", "ctl status"] {
         let run = cluster.run(&format!("etcd-operator {command}"));
         assert!(format!("{run:?}").contains(&expected), "{run:?}");
     }
+}
+
+#[test]
+#[ignore = "needs etcd and Kubernetes"]
+fn a_pod_that_the_api_refuses_is_reported_at_once() {
+    let cluster = Cluster::up();
+    cluster.first_install("").ok();
+    // The test stands in for the controller manager.
+    let message = "Error creating: pods \"x-7fk2p\" is forbidden: exceeded quota: none";
+    let failure = json!({"type": "ReplicaFailure", "status": "True", "message": message});
+    cluster.set_status("kube-system", CONTROLLER, &json!({"conditions": [failure]}));
+    let agents = |scheduled: u8| {
+        let status = json!({
+            "observedGeneration": 1,
+            "desiredNumberScheduled": 2,
+            "currentNumberScheduled": scheduled,
+        });
+        cluster.set_status("kube-system", AGENT, &status);
+    };
+    agents(1);
+    let uid = cluster.get("kube-system", AGENT)["metadata"]["uid"].take();
+    cluster.create(&json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"name": "refused", "namespace": "kube-system"},
+        "involvedObject": {"kind": "DaemonSet", "namespace": "kube-system", "uid": uid},
+        "type": "Warning",
+        "reason": "FailedCreate",
+        "message": message,
+    }));
+
+    let [controller, agent] =
+        ["Deployment etcd-operator-controller", "DaemonSet etcd-operator-agent"]
+            .map(|workload| format!("{workload} cannot create a pod: exceeded quota: none"));
+    let install = || cluster.run("etcd-operator install --timeout 0");
+    install().fails(4, &[&format!("Still waiting: {agent}"), &controller]);
+    cluster.run("etcd-operator ctl status").fails(1, &[&agent, &controller]);
+    agents(2);
+    let run = install();
+    assert!(!run.stderr.contains(&agent), "the Event is out of date: {run:?}");
 }
 
 fn pretend_failing_pods(cluster: &Cluster) {

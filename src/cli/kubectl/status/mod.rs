@@ -17,9 +17,11 @@ use kube::api::ListParams;
 use super::error::KubectlError;
 use super::format::print_json;
 use super::lease::{self, Leadership};
+use super::recorders::{self, Agents};
 use super::session::{Session, cluster_selector};
 use super::verdict::Verdict;
-use crate::install::scheduling;
+use crate::default_backup;
+use crate::install::pods;
 use crate::output::{Format, Output, print, printable};
 use overview::Observed;
 
@@ -70,14 +72,42 @@ pub(super) async fn text(session: &Session) -> Result<String, KubectlError> {
 }
 
 async fn observe(session: &Session) -> Result<Observed, KubectlError> {
-    let cluster = session.cluster().await?;
-    let (selector, all) = (cluster_selector(&cluster.name_any()), ListParams::default());
-    let (members, backups, leadership) =
+    let (client, namespace) = (session.client(), &session.namespace);
+    let cluster = match session.cluster().await {
+        // An installation may be stuck before there is a cluster.
+        Err(error @ KubectlError::NoCluster { .. }) => {
+            let problems = pods::problems(&client, namespace, "").await;
+            if problems.is_empty() {
+                return Err(error);
+            }
+            return Err(KubectlError::WithPodProblems { error: Box::new(error), problems });
+        }
+        found => found?,
+    };
+    let name = cluster.name_any();
+    let (selector, all) = (cluster_selector(&name), ListParams::default());
+    let (members, mut backups, leadership) =
         tokio::try_join!(session.list(&selector), session.list(&all), lease::leadership(session))?;
     let lags = match leadership {
-        Leadership::Held => lag::lags(session, &cluster.name_any()).await,
+        Leadership::Held => lag::lags(session, &name).await,
         Leadership::Vacant { .. } => BTreeMap::new(),
     };
-    let unschedulable = scheduling::failures(&session.api(), scheduling::ALL_PODS).await;
-    Ok(Observed { cluster, members, backups, leadership, lags, unschedulable, now: clock::now() })
+    let (agents, pod_problems, no_default_backup) = tokio::join!(
+        Agents::list(session),
+        pods::problems(&client, namespace, &name),
+        default_backup::why_missing(&client, &cluster),
+    );
+    let now = clock::now();
+    recorders::verify(&mut backups, &agents, leadership, now);
+    Ok(Observed {
+        cluster,
+        members,
+        backups,
+        leadership,
+        lags,
+        agents,
+        pod_problems,
+        no_default_backup,
+        now,
+    })
 }

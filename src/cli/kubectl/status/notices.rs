@@ -16,6 +16,7 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::overview::Certificate;
+use crate::default_backup;
 use crate::links::BACKUP;
 use crate::mode::Mode;
 
@@ -53,8 +54,14 @@ pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> V
     others.filter(is_unhealthy).map(notice).collect()
 }
 
-pub(super) fn unschedulable(message: String) -> Notice {
-    Notice { subject: "scheduler".into(), reason: String::new(), message }
+pub(super) fn pod(message: String) -> Notice {
+    Notice { subject: "operator".into(), reason: String::new(), message }
+}
+
+pub(super) fn no_agent(member: &EtcdMember) -> Notice {
+    let message = "is not running, so the operator can neither back up nor repair this member";
+    let reason = BackupReason::AgentSilent.to_string();
+    Notice { reason, ..Notice::on_node("agent", member, message.into()) }
 }
 
 /// The problems that a member's agent and keeper report.
@@ -163,6 +170,10 @@ pub(super) fn old_etcd(mode: Mode, status: &EtcdClusterStatus) -> Option<Notice>
         reason: String::new(),
         message: format!("has a bug that can corrupt a member; get {fixed} or later with {means}"),
     })
+}
+
+pub(super) fn no_default_backup(message: String) -> Notice {
+    Notice { subject: "default backup".into(), reason: default_backup::NOT_CREATED.into(), message }
 }
 
 pub(super) fn no_backup() -> Notice {

@@ -7,6 +7,7 @@ use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole, MemberState, Piv
 use etcd_operator_api::condition::{Condition, ConditionReason, ConditionType, is_true};
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_controller::BackupReason;
 use etcd_operator_pki as pki;
 use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quorum_of};
 use kube::ResourceExt as _;
@@ -14,6 +15,7 @@ use serde::Serialize;
 
 use super::notices::{self, Notice};
 use crate::kubectl::lease::{Leadership, NO_LEADER_ALERT};
+use crate::kubectl::recorders::{Agent, Agents};
 use crate::kubectl::verdict::Verdict;
 use crate::mode::Mode;
 
@@ -24,8 +26,11 @@ pub(super) struct Observed {
     pub(super) backups: Vec<EtcdBackup>,
     pub(super) leadership: Leadership,
     pub(super) lags: BTreeMap<String, u64>,
-    /// The scheduler's reason for each of the operator's pods that has no node.
-    pub(super) unschedulable: Vec<String>,
+    pub(super) agents: Agents,
+    /// Why pods of the operator are missing or Pending.
+    pub(super) pod_problems: Vec<String>,
+    /// Why the default backup was not created.
+    pub(super) no_default_backup: Option<String>,
     pub(super) now: Timestamp,
 }
 
@@ -102,11 +107,18 @@ impl Observed {
         let certificates = self.certificates();
         let backup = self.newest_backup();
         let mut notices = notices::conditions(&status, &message);
-        notices.extend(self.unschedulable.iter().cloned().map(notices::unschedulable));
+        notices.extend(self.pod_problems.iter().cloned().map(notices::pod));
+        let has_no_agent = |member: &&EtcdMember| {
+            member.spec.role == Role::Member
+                && !member.spec.node_gone
+                && self.agents.on(&member.spec.node_name, self.now) == Agent::Down
+        };
+        notices.extend(self.members.iter().filter(has_no_agent).map(notices::no_agent));
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));
         notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
+        notices.extend(self.no_default_backup.clone().map(notices::no_default_backup));
         notices.extend(backup.is_none().then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_drill));
@@ -175,10 +187,35 @@ impl Observed {
             && status.pivot.as_ref().is_some_and(has_finished_with_boot_etcd);
         match condition(ConditionType::Ready) {
             Some(ready) if ready.status == "True" || is_settled => {
-                (Verdict::Healthy, String::new(), String::new())
+                let unrecorded = self.own_backups().find_map(|it| self.without_recorder(it));
+                unrecorded.unwrap_or((Verdict::Healthy, String::new(), String::new()))
             }
             Some(_) | None => (Verdict::Progressing, reported.0, reported.1),
         }
+    }
+
+    /// The verdict if no node that should record this backup runs an agent. A backup's own failures
+    /// are only warnings, but here a part of the operator is down, and nothing else reports that.
+    fn without_recorder(&self, backup: &EtcdBackup) -> Option<(Verdict, String, String)> {
+        let name = backup.name_any();
+        let specs = self.members.iter().map(|member| &member.spec);
+        let recording = specs.filter(|spec| spec.recordings.iter().any(|it| it.name == name));
+        let nodes = Vec::from_iter(recording.map(|spec| spec.node_name.as_str()));
+        let mut verdict = Verdict::Unhealthy;
+        for node in &nodes {
+            match self.agents.on(node, self.now) {
+                Agent::Running | Agent::Unknown(_) => return None,
+                Agent::Starting => verdict = Verdict::Progressing,
+                Agent::Down => {}
+            }
+        }
+        let message = format!(
+            "etcd is healthy, but EtcdBackup {name} is not being recorded, because no agent is \
+             running on {} (kubectl -n {} get pods -o wide -l app.kubernetes.io/component=agent)",
+            nodes.join(" or "),
+            self.cluster.namespace().unwrap_or_default()
+        );
+        (!nodes.is_empty()).then(|| (verdict, BackupReason::AgentSilent.to_string(), message))
     }
 
     fn certificates(&self) -> Vec<Certificate> {

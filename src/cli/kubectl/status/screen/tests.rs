@@ -7,6 +7,8 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::kubectl::lease::Leadership;
+use crate::kubectl::recorders::Agents;
+use crate::kubectl::recorders::tests::agent;
 use crate::kubectl::status::overview::Observed;
 
 /// 2026-01-01.
@@ -138,8 +140,19 @@ fn overview(
     backups: Vec<Value>,
     leadership: Leadership,
 ) -> Overview {
+    observed(status, members, backups, leadership).overview()
+}
+
+fn observed(
+    status: Value,
+    members: Vec<Value>,
+    backups: Vec<Value>,
+    leadership: Leadership,
+) -> Observed {
     Observed {
-        unschedulable: Vec::new(),
+        agents: Agents(Ok(vec![agent("cp1", "Running", "True")])),
+        pod_problems: Vec::new(),
+        no_default_backup: None,
         cluster: serde_json::from_value(cluster(status)).unwrap(),
         members: members
             .into_iter()
@@ -153,7 +166,6 @@ fn overview(
         lags: BTreeMap::new(),
         now: NOW,
     }
-    .overview()
 }
 
 fn changed(mut status: Value, changes: Value) -> Value {
@@ -499,5 +511,29 @@ fn an_etcd_with_known_bugs_is_named_with_the_version_to_get() {
         let named =
             notices.first().and_then(|it| it.message.split("get ").nth(1)?.split(' ').next());
         assert_eq!(named, to_get, "{runs}");
+    }
+}
+
+#[test]
+fn a_cluster_is_not_healthy_while_no_agent_records_its_continuous_backup() {
+    let recording = |n| {
+        let mut member = member(n, NOW, json!(null));
+        member["spec"]["recordings"] =
+            json!([{"name": "default", "windowSeconds": 600, "clusterUID": "u"}]);
+        member
+    };
+    let (members, backups) =
+        (vec![recording(1), recording(2)], vec![backup("default", verified())]);
+    let mut observed = observed(healthy(), members, backups, Leadership::Held);
+    let running = |node| agent(node, "Running", "True");
+    for (pods, headline) in [
+        (vec![running("cp1"), running("cp2")], "Healthy\n"),
+        (vec![running("cp1")], "Healthy, with warnings\n"),
+        (vec![agent("cp1", "Pending", "False")], "Progressing\n  AgentSilent"),
+        (vec![running("cp3")], "UNHEALTHY\n  AgentSilent"),
+    ] {
+        observed.agents = Agents(Ok(pods));
+        let text = screen(&observed.overview(), NOW);
+        assert!(text.starts_with(&format!("kube-system/kube-etcd: {headline}")), "{text}");
     }
 }
