@@ -306,3 +306,18 @@ impl Store {
         Ok(staged)
     }
 }
+
+impl Store {
+    /// Opens an object's own file, which stays readable if the object is removed. A bucket has none.
+    pub(crate) async fn open_in_place(&self, file: &str) -> Result<Option<std::fs::File>, Error> {
+        if self.dir.is_none() {
+            return Ok(None);
+        }
+        let object = self.objects.get(&self.path(file)).await;
+        let object = object.map_err(store(format!("cannot read {}", self.display_name(file))))?;
+        Ok(match object.payload {
+            object_store::GetResultPayload::File(file, _) => Some(file),
+            object_store::GetResultPayload::Stream(_) => None,
+        })
+    }
+}

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_backup::history::{
-    Answer, Catalog, Moment, Question, Staged, TimeZone, despite_merges, until_recorded,
+    Answer, Moment, Question, Staged, TimeZone, until_recorded, write_past,
 };
 use etcd_operator_backup::{DiskReserve, Identities, Store};
 use etcd_operator_client::clock;
@@ -32,6 +32,10 @@ pub(crate) struct Request {
     pub(crate) cluster: String,
     pub(crate) source: Source,
     pub(crate) question: Question,
+    /// A deletion is read from the newest snapshot before it and before this revision, or else from
+    /// the oldest. An earlier plugin names none, because it would not ask again for an older one.
+    #[serde(default)]
+    pub(crate) snapshot_before: Option<i64>,
     /// The only certificate that the API server accepts, in PEM format.
     pub(crate) client_certificate: String,
     /// The file in which the keys of the recording appear, if it needs any.
@@ -70,22 +74,23 @@ pub(crate) async fn prepare(agent: &AgentArgs, request: &str) -> Result<()> {
     std::fs::create_dir_all(dir.join("etcd/member/snap"))?;
     // The files last only as long as the pod, like those of a restore.
     let percent = agent.backup_reserve.min(DiskReserve::EVICTION_PERCENT);
-    let (space, work) = (&DiskReserve::new(dir.clone(), percent), &dir.join("history"));
-    let (staged, question) = match &request.source {
+    let space = &DiskReserve::new(dir.clone(), percent);
+    let answer = match &request.source {
         Source::Recording(name) => {
             let keys = receive_keys(request.sealed_identity.as_deref()).await?;
             let store = Store::directory(&paths.backups().join(name))?.with_keys(keys);
-            stage(&store, request.question, work, space).await?
+            until_current(&store, &request.question).await?;
+            write_past(&store, &request.question, request.snapshot_before, &database, space).await?
         }
         Source::Member => {
             let order = files::read::<Order>(&paths.order())?.ok_or("this node has no member")?;
             let tls =
                 Tls::read(&paths.pki()).map_err(|it| format!("no client certificate: {it}"))?;
             let etcd = EtcdClient::new(&order.etcd.client_url, &tls).await?;
-            (Staged::of_member(&etcd, work, space).await?, request.question)
+            let staged = Staged::of_member(&etcd, &database, space).await?;
+            staged.write_past(request.question, &database).await?
         }
     };
-    let answer = staged.write_past(question, &database).await?;
     let serving = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
     let certificate = serving.cert.pem();
     for (name, content) in [
@@ -131,33 +136,14 @@ fn check_memory(meminfo: &str) -> Result<()> {
     }
 }
 
-/// Also returns the question, with its moment as a revision.
-async fn stage(
-    store: &Store,
-    question: Question,
-    work: &Path,
-    space: &DiskReserve,
-) -> Result<(Staged, Question)> {
-    let (started, zone) = (clock::now(), &TimeZone::UTC);
-    let (moment, needed) = match question {
-        Question::At(moment @ (Moment::Revision(_) | Moment::Time(_))) => (moment, moment),
-        _ => (Moment::Latest, Moment::Time(started)),
+/// The accident may be seconds old.
+async fn until_current(store: &Store, question: &Question) -> Result<()> {
+    let needed = match question {
+        Question::At(moment @ (Moment::Revision(_) | Moment::Time(_))) => *moment,
+        _ => Moment::Time(clock::now()),
     };
-    // The accident may be seconds old.
-    let recorded = until_recorded(store, needed, zone).await;
-    recorded.map_err(|error| format!("the recording on this node is not current: {error}"))?;
-    let is_search = !matches!(question, Question::At(_));
-    let staged = despite_merges(|| async move {
-        let chains = Catalog::of(store).await?.chains(moment, zone)?;
-        let chain = if is_search { chains.last() } else { chains.first() };
-        let none =
-            || etcd_operator_backup::Error::Config("no snapshot leads to that moment".into());
-        let chain = chain.ok_or_else(none)?;
-        Ok(chain.stage(store, work, space).await?)
-    })
-    .await?;
-    let revision = staged.revision();
-    Ok((staged, if is_search { question } else { Question::At(Moment::Revision(revision)) }))
+    let recorded = until_recorded(store, needed, &TimeZone::UTC).await;
+    Ok(recorded.map_err(|error| format!("the recording on this node is not current: {error}"))?)
 }
 
 #[cfg(test)]

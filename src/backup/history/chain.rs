@@ -13,8 +13,9 @@ use serde::{Deserialize, Serialize};
 use tokio::io::AsyncRead;
 
 use super::fold::{Fold, FoldError};
+use super::part::Part;
 use super::past::{Answer, Question};
-use super::segment::{self, Segment};
+use super::segment::Segment;
 use crate::encryption::Identities;
 use crate::error::Error;
 use crate::plain::{Expected, UnpackError, unpack};
@@ -42,10 +43,10 @@ pub(super) struct Cut {
     pub(super) least: i64,
 }
 
-/// A chain in local files. They are removed when this is dropped.
+/// A chain in local files. Those that it has written are removed when it is dropped.
 pub struct Staged {
     space: DiskReserve,
-    segments: Vec<(Segment, PathBuf)>,
+    segments: Vec<Part>,
     /// Its end, as far as the segments that were added tell.
     revision: i64,
     /// The time at which it ends, and the highest revision that this can be.
@@ -67,7 +68,8 @@ pub struct Extracted {
 }
 
 impl Chain {
-    /// Copies it into the directory that has the name of `out` with the extension `part`.
+    /// Unpacks its snapshot into the directory that has the name of `out` with the extension `part`.
+    /// The segments of a bucket are copied there too.
     ///
     /// # Errors
     /// When the snapshot is damaged, the store fails, that directory exists, or space runs out.
@@ -79,8 +81,11 @@ impl Chain {
     ) -> Result<Staged, FoldError> {
         store.keys.check(&self.snapshot.manifest.recipients)?;
         let mut staged = Staged::new(out, (self.revision, self.cut), &store.keys, space)?;
-        // A recorder may merge the segments soon, so they come first.
-        for segment in &self.segments {
+        // A recorder may merge or prune all this soon, so the slow unpacking comes last.
+        let parts = Part::open(store, &self.segments).await?;
+        let rest = self.segments.iter().skip(parts.len());
+        parts.into_iter().try_for_each(|part| staged.push(part))?;
+        for segment in rest {
             staged.add(segment.clone(), store.get(&segment.name()).await?).await?;
         }
         let stored = store.read(&self.snapshot.name).await?;
@@ -139,8 +144,21 @@ impl Staged {
     /// # Errors
     /// When the chain does not have the answer or is damaged, or space runs out.
     pub async fn write_past(self, question: Question, out: &Path) -> Result<Answer, FoldError> {
-        let out = File::options().read(true).write(true).create_new(true).mode(0o600).open(out)?;
-        blocking(move || self.fold(&self.base()).write_past(&question, out, &self.space)).await
+        self.write_past_before(question, None, out).await
+    }
+
+    /// With `before`, it leaves the question to an older snapshot unless its own precedes that
+    /// revision and has all that is needed.
+    pub(super) async fn write_past_before(
+        self,
+        question: Question,
+        before: Option<i64>,
+        out: &Path,
+    ) -> Result<Answer, FoldError> {
+        let file = File::options().read(true).write(true).create_new(true).mode(0o600).open(out)?;
+        let write =
+            move || self.fold(&self.base()).write_past(&question, before, &file, &self.space);
+        blocking(write).await.inspect_err(|_| drop(std::fs::remove_file(out)))
     }
 
     fn base(&self) -> PathBuf {
@@ -148,25 +166,29 @@ impl Staged {
     }
 
     fn fold<'a>(&'a self, base: &'a Path) -> Fold<'a> {
-        Fold { base, segments: &self.segments, revision: self.revision }
+        Fold { base, segments: &self.segments, keys: &self.keys, revision: self.revision }
     }
 
     pub(super) async fn add(&mut self, segment: Segment, stored: Bytes) -> Result<(), FoldError> {
-        let bytes = self.keys.decrypt_bytes(&segment.name(), stored)?;
+        let file = self.space.dir.join(self.segments.len().to_string());
+        self.space.check(stored.len() as u64).map_err(Error::NoSpace)?;
+        tokio::fs::write(&file, stored).await?;
+        Ok(self.push(Part::copied(segment, file))?)
+    }
+
+    fn push(&mut self, part: Part) -> Result<(), Error> {
+        let segment = &part.segment;
         if let Some((time, most)) =
             self.cut.filter(|(time, _)| (segment.from..segment.until).contains(time))
         {
-            segment::read::<Error>(&segment, &*bytes, |entry| {
+            part.read::<Error>(&self.keys, |entry| {
                 if entry.time <= time.as_millis() {
                     self.revision = self.revision.max(entry.revision.min(most));
                 }
                 Ok(())
             })?;
         }
-        let file = self.space.dir.join(self.segments.len().to_string());
-        self.space.check(bytes.len() as u64).map_err(Error::NoSpace)?;
-        tokio::fs::write(&file, bytes).await?;
-        self.segments.push((segment, file));
+        self.segments.push(part);
         Ok(())
     }
 
@@ -217,7 +239,7 @@ impl Staged {
     pub async fn compare(self, later: &Path) -> Result<Option<i64>, FoldError> {
         let later = later.to_owned();
         blocking(move || {
-            let other = Fold { base: &later, segments: &[], revision: self.revision };
+            let other = Fold { segments: &[], ..self.fold(&later) };
             if other.compacted()? > self.revision {
                 return Ok(None);
             }
@@ -241,7 +263,7 @@ impl Drop for Staged {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, FoldError> + Send + 'static,
 ) -> Result<T, FoldError> {
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?

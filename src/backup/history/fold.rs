@@ -7,14 +7,16 @@ use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState};
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use etcd_operator_etcd::client::RecordHead;
 use etcd_operator_etcd::db::{Db, DbError, Writer};
 use etcd_operator_types::Timestamp;
 use prost::Message as _;
 
-use super::segment::{self, Lease, Segment};
+use super::part::Part;
+use super::segment::Lease;
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::space::{SpaceCheck, SpaceError};
 use crate::stream::CHECK_EVERY_BYTES;
@@ -64,8 +66,10 @@ impl From<io::Error> for FoldError {
 pub(super) struct Fold<'a> {
     /// A plain snapshot.
     pub(super) base: &'a Path,
-    /// The segments from the snapshot to the revision, each with its file.
-    pub(super) segments: &'a [(Segment, PathBuf)],
+    /// The segments from the snapshot to the revision.
+    pub(super) segments: &'a [Part],
+    /// The keys that open the segments.
+    pub(super) keys: &'a Identities,
     pub(super) revision: i64,
 }
 
@@ -217,8 +221,13 @@ impl Fold<'_> {
         })?;
         // The manifest has only a lower bound. A new etcd is at revision 1 without any record.
         let mut reached = revision_of(&last.0).max(compacted).max(1);
-        for (segment, file) in self.segments {
-            segment::read(segment, File::open(file)?, |entry| {
+        for part in self.segments {
+            let segment = &part.segment;
+            // It has neither a wanted revision, nor the snapshot's last one to compare.
+            if segment.after >= self.revision.max(revision_of(&last.0)) {
+                continue;
+            }
+            part.read(self.keys, |entry| {
                 let is_last_put = entry.revision == revision_of(&last.0) && last.0.len() == 17;
                 if is_last_put && entry.events.iter().all(|event| event.record != last.1) {
                     let why =

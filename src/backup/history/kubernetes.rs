@@ -78,9 +78,18 @@ impl Fixups {
         }
     }
 
+    /// Whether a definition was being deleted at this revision, and no earlier version is known.
+    pub(super) fn lacks_definition(&self, revision: i64) -> bool {
+        self.0.iter().filter(|(key, _)| has(key, DEFINITIONS)).any(|(_, states)| {
+            let is_gone =
+                states.iter().any(|(at, state)| *at <= revision && *state == State::Deleted);
+            states.first().is_some_and(|(_, state)| *state == State::Terminating) && !is_gone
+        })
+    }
+
     /// With `revive`, deleted definitions come back too, so that their objects can be read at
     /// earlier revisions.
-    pub(super) fn at(self, revision: i64, revive: bool) -> Fixes {
+    pub(super) fn at(&self, revision: i64, revive: bool) -> Fixes {
         let fix = |(key, mut states): (Vec<u8>, Vec<(i64, State)>)| {
             states.retain(|(at, _)| *at <= revision);
             let fix = match states.last()?.1 {
@@ -94,7 +103,7 @@ impl Fixups {
             };
             Some((key, fix))
         };
-        Fixes(self.0.into_iter().filter_map(fix).collect())
+        Fixes(self.0.clone().into_iter().filter_map(fix).collect())
     }
 }
 

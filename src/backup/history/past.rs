@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
+use std::io::Seek as _;
 
 use etcd_operator_etcd::client::RecordHead;
 use etcd_operator_etcd::db::{Db, Writer};
@@ -12,10 +13,10 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 
 use super::fold::{COMPACTIONS, Fold, FoldError, KEYS, META, Record, name_of, revision_of};
-use super::kubernetes::{self, Fixups};
+use super::kubernetes::{self, Fixes, Fixups};
 use super::moment::Moment;
 use crate::error::Error;
-use crate::space::SpaceCheck;
+use crate::space::{SpaceCheck, SpaceError};
 use crate::stream::CHECK_EVERY_BYTES;
 
 /// How many of the last changes of an object can be read.
@@ -24,6 +25,9 @@ const CHANGES: usize = 500;
 /// within the time for which etcd itself keeps all revisions.
 const STEPS_OF_A_DELETION: usize = 32;
 const LONGEST_DELETION: std::time::Duration = std::time::Duration::from_secs(300);
+/// The revisions during those steps are kept if the database stays as small as the snapshot, or if
+/// they have at most this size. Otherwise the first steps need a database of their own.
+const FEW_BYTES: u64 = 16 << 20;
 
 /// What the database must be able to show.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -42,7 +46,7 @@ pub enum Question {
 pub struct Keys(pub Vec<String>);
 
 impl Keys {
-    fn contains(&self, key: &[u8]) -> bool {
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.0.iter().any(|wanted| match wanted.strip_suffix('*') {
             Some(start) => key
                 .strip_prefix(start.as_bytes())
@@ -66,6 +70,10 @@ pub struct Answer {
     pub since: Option<Timestamp>,
     /// The changes of the object, oldest first. The first may be from before that start.
     pub changes: Vec<Change>,
+    /// The revision of its snapshot, if there is an older one. That knows more of the changes up to
+    /// this revision, and their times.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incomplete_until: Option<i64>,
 }
 
 /// A write or a deletion of a key.
@@ -96,33 +104,73 @@ struct KeyValue {
 /// What one pass over all records finds.
 #[derive(Default)]
 struct Scan {
-    changes: VecDeque<Change>,
+    /// Each with the size of all records before it.
+    changes: VecDeque<(Change, u64)>,
     fixups: Fixups,
     /// The first revision of each second.
     clock: Vec<(Timestamp, i64)>,
 }
 
 impl Fold<'_> {
-    /// Fails if the history does not have the moment or the deletion.
+    /// Fails if the history does not have the moment or the deletion. `before` says that there is an
+    /// older snapshot, which is needed unless this one precedes that revision.
     pub(super) fn write_past(
         &self,
         question: &Question,
-        out: File,
+        before: Option<i64>,
+        mut out: &File,
         space: &dyn SpaceCheck,
     ) -> Result<Answer, FoldError> {
-        let (db, compacted) = (Db::open(self.base)?, self.compacted()?);
+        let (mut db, compacted) = (Db::open(self.base)?, self.compacted()?);
+        let start = db.revision()?.max(compacted);
+        if before.is_some_and(|before| start >= before) {
+            return Err(FoldError::Base(format!("was taken too late, at revision {start}")));
+        }
         let keys = match question {
             Question::At(_) => &Keys::default(),
             Question::Changes(keys) | Question::Deletion(keys) => keys,
         };
         let scan = self.scan(&db, compacted, keys)?;
-        let answer = scan.answer(question, compacted, self.revision)?;
+        let answer = |most_bytes| {
+            let answer = scan.answer(question, (compacted, self.revision), most_bytes)?;
+            Ok::<_, Error>(Answer { incomplete_until: before.map(|_| start), ..answer })
+        };
+        let (wide, narrow) = (answer(u64::MAX)?, answer(FEW_BYTES)?);
+        if before.is_some() && scan.fixups.lacks_definition(wide.first) {
+            return Err(FoldError::Base("was taken during the deletion of a definition".into()));
+        }
+        let fixes = || scan.fixups.at(wide.last, !matches!(question, Question::At(_)));
+        if wide != narrow {
+            let most = std::fs::metadata(self.base)?.len();
+            let check = |bytes| match bytes > most {
+                true => Err(SpaceError::other("the database outgrows the snapshot")),
+                false => space.check(0),
+            };
+            match self.write_answer(&db, &wide, keys, fixes(), out, &check) {
+                Err(FoldError::Other(Error::NoSpace(_))) => out.set_len(0).and(out.rewind())?,
+                written => return written.map(|()| wide),
+            }
+        }
+        self.write_answer(&db, &narrow, keys, fixes(), out, &|_| space.check(0))?;
+        Ok(narrow)
+    }
+
+    /// `check` gets the size so far.
+    fn write_answer(
+        &self,
+        db: &Db,
+        answer: &Answer,
+        keys: &Keys,
+        mut fixes: Fixes,
+        out: &File,
+        check: &dyn Fn(u64) -> Result<(), SpaceError>,
+    ) -> Result<(), FoldError> {
+        let compacted = answer.compacted;
         let oldest = answer.changes.first().map_or(i64::MAX, |change| change.revision);
         let at = |revision| Fold { revision, ..*self };
-        let mut kept = at(answer.first).current(&db, compacted)?.into_iter().peekable();
-        let mut fixes = scan.fixups.at(answer.last, !matches!(question, Question::At(_)));
-        let (mut out, mut index, mut checked) = (Writer::new(out)?, 0, 0);
-        at(answer.last).records(&db, compacted, &mut |record| {
+        let mut kept = at(answer.first).current(db, compacted)?.into_iter().peekable();
+        let (mut out, mut index, mut checked) = (Writer::new(out.try_clone()?)?, 0, 0);
+        at(answer.last).records(db, compacted, &mut |record| {
             index += 1;
             let (revision, key) = (revision_of(record.name), record.head()?.key);
             fixes.offer(&key, revision, record.value);
@@ -132,7 +180,7 @@ impl Fold<'_> {
                 return Ok(());
             }
             if out.bytes() >= checked + CHECK_EVERY_BYTES {
-                space.check(0).map_err(Error::NoSpace)?;
+                check(out.bytes()).map_err(Error::NoSpace)?;
                 checked = out.bytes();
             }
             Ok(out.put(record.name, record.value)?)
@@ -148,12 +196,12 @@ impl Fold<'_> {
         let meta = BTreeMap::from(COMPACTIONS.map(|key| (key, name_of(compacted.max(1), 0))));
         meta.iter().try_for_each(|(name, value)| out.put(name, value))?;
         out.end_bucket(META)?;
-        out.finish()?;
-        Ok(answer)
+        out.finish_database()?;
+        Ok(())
     }
 
     fn scan(&self, db: &Db, compacted: i64, keys: &Keys) -> Result<Scan, FoldError> {
-        let mut scan = Scan::default();
+        let (mut scan, mut bytes) = (Scan::default(), 0);
         self.records(db, compacted, &mut |record: Record<'_>| {
             let revision = revision_of(record.name);
             let KeyValue { key, version, value } =
@@ -167,9 +215,10 @@ impl Fold<'_> {
             if keys.contains(&key) {
                 let (key, time) = (String::from_utf8_lossy(&key).into_owned(), time.max(known));
                 let version = if record.is_deletion() { 0 } else { version };
-                scan.changes.push_back(Change { key, revision, time, version });
+                scan.changes.push_back((Change { key, revision, time, version }, bytes));
                 scan.changes.drain(..scan.changes.len().saturating_sub(CHANGES));
             }
+            bytes += record.value.len() as u64;
             Ok(())
         })?;
         Ok(scan)
@@ -177,7 +226,13 @@ impl Fold<'_> {
 }
 
 impl Scan {
-    fn answer(&self, question: &Question, compacted: i64, end: i64) -> Result<Answer, Error> {
+    /// `most_bytes` limits the records between its first and its last revision.
+    fn answer(
+        &self,
+        question: &Question,
+        (compacted, end): (i64, i64),
+        most_bytes: u64,
+    ) -> Result<Answer, Error> {
         let since = self.clock.first().map(|(time, _)| *time);
         let mut changes = Vec::from(self.changes.clone());
         let start = since.map_or_else(
@@ -199,23 +254,24 @@ impl Scan {
                 (*revision, *revision)
             }
             Question::Deletion(_) => {
-                let found = changes.iter().rposition(|change| change.version == 0);
+                let found = changes.iter().rposition(|(change, _)| change.version == 0);
                 changes.truncate(found.map_or(0, |index| index + 1));
                 let none = || Error::Config(format!("it was not deleted since {start}"));
-                let deletion = changes.last().ok_or_else(none)?;
-                let is_near = |step: &&Change| {
-                    step.time
-                        .zip(deletion.time)
-                        .is_some_and(|(at, end)| end.since(at) <= LONGEST_DELETION)
+                let (deletion, all_bytes) = changes.last().ok_or_else(none)?;
+                let is_near = |(step, bytes): &&(Change, u64)| {
+                    let times = step.time.zip(deletion.time);
+                    times.is_some_and(|(at, end)| end.since(at) <= LONGEST_DELETION)
+                        && all_bytes - bytes <= most_bytes
                 };
-                let step =
-                    changes.iter().rev().take(STEPS_OF_A_DELETION).take_while(is_near).last();
+                let steps = changes.iter().rev().take(STEPS_OF_A_DELETION).take_while(is_near);
+                let step = steps.last().map(|(step, _)| step);
                 (
                     (step.unwrap_or(deletion).revision - 1).max(compacted),
                     deletion.revision.max(compacted),
                 )
             }
         };
-        Ok(Answer { compacted, first, last, since, changes })
+        let changes = changes.into_iter().map(|(change, _)| change).collect();
+        Ok(Answer { compacted, first, last, since, changes, incomplete_until: None })
     }
 }

@@ -66,15 +66,15 @@ impl Writer {
         Ok(())
     }
 
-    /// Completes the file, without syncing it. Returns its size, and the digest at its end in hex.
-    pub fn finish(mut self) -> io::Result<(u64, String)> {
+    /// Completes the file as a database, which unlike a snapshot has no digest. It is not synced.
+    pub fn finish_database(mut self) -> io::Result<File> {
         self.buckets.sort();
         self.leaf_flags = BUCKET;
         for (name, header) in std::mem::take(&mut self.buckets) {
             self.add(0, name, header)?;
         }
-        let (root, size) = (self.end_tree()?, self.bytes());
-        let mut file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
+        let root = self.end_tree()?;
+        let file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
         for id in 0..2 {
             let words = [MAGIC, VERSION, PAGE as u32, 0].map(u32::to_le_bytes).concat();
             let fields = [root, 0, u64::MAX, self.end, id].map(u64::to_le_bytes).concat();
@@ -83,6 +83,13 @@ impl Writer {
                 [&header(id, META, 0, 0)[..], &meta, &checksum(&meta).to_le_bytes()].concat();
             file.write_all_at(&page, id * PAGE as u64)?;
         }
+        Ok(file)
+    }
+
+    /// Completes the file, without syncing it. Returns its size, and the digest at its end in hex.
+    pub fn finish(self) -> io::Result<(u64, String)> {
+        let mut file = self.finish_database()?;
+        let size = file.stream_position()?;
         file.rewind()?;
         let (mut hasher, mut buffer) = (Sha256::new(), vec![0; BUFFER]);
         while let read @ 1.. = file.read(&mut buffer)? {

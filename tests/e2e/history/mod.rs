@@ -3,6 +3,8 @@
 mod restore;
 mod undelete;
 
+use std::io::Read as _;
+
 use serde_json::json;
 
 use crate::support::Fixture;
@@ -41,6 +43,22 @@ fn encrypt(fixture: &Fixture) {
         path.ends_with(".db.zst.age")
     });
     until_recorded(fixture, "default", 1);
+}
+
+/// Bytes that cannot be compressed.
+fn noise(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    std::fs::File::open("/dev/urandom").unwrap().read_exact(&mut bytes).unwrap();
+    bytes
+}
+
+/// Writes so much that a new snapshot is due.
+fn write_a_snapshots_worth(fixture: &Fixture) {
+    fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
+        for _ in 0..90 {
+            etcd.put("ballast", noise(1_000_000), LIMIT).await.unwrap();
+        }
+    });
 }
 
 /// Waits until this many copies of a continuous backup can restore the present.

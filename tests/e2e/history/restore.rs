@@ -9,7 +9,9 @@ use etcd_operator_bed::layout::HOST_IP;
 use etcd_operator_bed::stores::{BUCKET, Server};
 use serde_json::json;
 
-use super::{KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded};
+use super::{
+    KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded, write_a_snapshots_worth,
+};
 use crate::support::backups::{bucket, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
@@ -66,20 +68,9 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
     assert_eq!(set_encryption(&fixture, &json!({"identitySecret": "etcd-backup"})), None);
     fixture.plugin(&["backups"], 0, &["RESTORABLE", " to now"]);
 
-    // So much is written that new snapshots are due.
     let first =
         ["default", "far"].map(|name| status(&fixture, "etcdbackup", name)["etcdRevision"].clone());
-    fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
-        let mut state = 1_u64;
-        let mut random = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 56) as u8
-        };
-        for _ in 0..90 {
-            let value = Vec::from_iter(std::iter::repeat_with(&mut random).take(1_000_000));
-            etcd.put("ballast", value, Duration::from_secs(30)).await.unwrap();
-        }
-    });
+    write_a_snapshots_worth(&fixture);
     for (name, first) in ["default", "far"].into_iter().zip(first) {
         let current = || status(&fixture, "etcdbackup", name);
         fixture.until("a second snapshot", LIMIT, || current()["etcdRevision"] != first);

@@ -6,11 +6,11 @@ use std::time::Instant;
 use etcd_operator_bed::layout::{OPERATOR_IMAGE, PAUSE_IMAGE};
 use serde_json::{Value, json};
 
-use super::{KEY_FILE, encrypt, until_recorded};
+use super::{KEY_FILE, encrypt, until_recorded, write_a_snapshots_worth};
 use crate::support::kubeadm::LIMIT;
-use crate::support::objects::{NAMESPACE, kubectl};
+use crate::support::objects::{NAMESPACE, kubectl, status};
 use crate::support::workload::{RATE, assert_unnoticed};
-use crate::support::{Fixture, text_of};
+use crate::support::{Fixture, space, text_of};
 
 fn run(fixture: &Fixture, line: &str) -> String {
     kubectl(fixture, &Vec::from_iter(line.split(' ')))
@@ -147,6 +147,8 @@ fn a_namespace_is_looked_at_and_brought_back_and_so_are_a_definition_and_a_helm_
         fixture.plugin(&["history", "secret/password", "-n", "shop", "--diff"], 0, &changes);
     assert!(!history.contains("c2Vjb25k"));
 
+    a_deletion_that_began_before_the_newest_snapshot_is_undone(&fixture);
+
     encrypt(&fixture);
     run(&fixture, "delete crd widgets.example.com");
     fixture.until("its dependent is collected", LIMIT, || {
@@ -165,6 +167,27 @@ fn a_namespace_is_looked_at_and_brought_back_and_so_are_a_definition_and_a_helm_
     fixture.until("the temporary pods are gone", LIMIT, || {
         !run(&fixture, "get pods -A").contains("etcd-past")
     });
+}
+
+/// The Secret is encrypted at rest, so only an API server sees when its deletion began.
+fn a_deletion_that_began_before_the_newest_snapshot_is_undone(fixture: &Fixture) {
+    let patch = |patch: Value| run(fixture, &format!("patch secret slow -n shop -p {patch}"));
+    run(fixture, "create secret generic slow -n shop --from-literal=state=one");
+    patch(json!({"metadata": {"finalizers": ["example.com/slow"]}}));
+    let before = get(fixture, "secret/slow")["data"].take();
+    run(fixture, "delete secret slow -n shop --wait=false");
+    patch(json!({"stringData": {"state": "half-deleted"}}));
+    let compacted = space::revision(fixture);
+    space::compact(fixture, compacted);
+    write_a_snapshots_worth(fixture);
+    fixture.until("a newer snapshot", LIMIT, || {
+        status(fixture, "etcdbackup", "default")["etcdRevision"].as_i64() > Some(compacted)
+    });
+    patch(json!({"metadata": {"finalizers": null}}));
+    let says = ["an older one is read", "Brought back 1 object"];
+    fixture.plugin(&["undelete", "secret/slow", "-n", "shop", "--yes"], 0, &says);
+    assert_eq!(get(fixture, "secret/slow")["data"], before);
+    patch(json!({"metadata": {"finalizers": null}}));
 }
 
 fn a_helm_release_comes_back(fixture: &Fixture) {

@@ -2,35 +2,57 @@
 
 use std::path::PathBuf;
 
-use etcd_operator_backup::history::{Answer, Keys, Moment, Question, TimeZone};
-use etcd_operator_backup::{DiskReserve, Error, make_plain};
+use etcd_operator_backup::history::{Answer, Keys, Moment, Question, TimeZone, write_past};
+use etcd_operator_backup::{
+    DiskReserve, Error, Identities, NoLimit, Progress, Request, make_plain, take,
+};
+use etcd_operator_etcd::client::EtcdClient;
 
-use super::harness::{History, State, Writes, runtime};
-use crate::doctor::harness::Cluster;
+use super::harness::{History, State, Writes, assert_serves, now, runtime};
+use crate::backup::common::request;
+use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::{etcd_bin, other_etcd};
 
 const DEFINITION: &str =
     "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
 
-/// Starts an etcd on the database that answers the question.
-fn ask(
-    history: &History,
-    question: Question,
-    program: PathBuf,
-) -> Result<(Answer, Cluster), Error> {
-    let mut cluster = Cluster::new(1, "http", &[]);
+const TERMINATING: &str = r#"{"deletionTimestamp":"2026-01-01T00:00:00Z"}"#;
+/// What the plugin asks for first.
+const NEWEST: Option<i64> = Some(i64::MAX);
+
+/// Writes the database that shows the last deletion of a key, for an etcd that is not started yet.
+fn ask(history: &History, key: &str, before: Option<i64>) -> Result<(Answer, Cluster), Error> {
+    let cluster = Cluster::new(1, "http", &[]);
     let dir = cluster.members[0].root.join("data/member/snap");
     std::fs::create_dir_all(&dir).unwrap();
-    let (store, catalog) = (history.store(), history.catalog());
+    let store = history.store().with_keys(history.keys.clone());
     let space = DiskReserve { dir: dir.clone(), percent: 0, bytes: 0 };
-    let answer = runtime().block_on(async {
-        let chain = catalog.chains(Moment::Latest, &TimeZone::UTC)?.pop().unwrap();
-        let staged = chain.stage(&store, &dir.join("work"), &space).await?;
-        Ok::<_, Error>(staged.write_past(question, &dir.join("db")).await?)
-    })?;
-    cluster.members[0].program = program;
-    cluster.start_all();
-    Ok((answer, cluster))
+    let question = Question::Deletion(Keys(vec![key.into()]));
+    let answer = runtime().block_on(write_past(&store, &question, before, &dir.join("db"), &space));
+    assert_eq!(std::fs::read_dir(dir).unwrap().count(), usize::from(answer.is_ok()));
+    Ok((answer?, cluster))
+}
+
+fn encrypted() -> History {
+    let mut history = History::new();
+    history.keys = Identities::generate();
+    history.recipients = history.keys.recipients();
+    history
+}
+
+/// Takes another snapshot, which has only the last version of each key. Returns its revision.
+fn compact_and_take_snapshot(history: &History, member: &Member) -> i64 {
+    let revision = State::of(member, 0).revision;
+    member.etcdctl(&["compact", "--physical", &revision.to_string()]);
+    let (id, recipients) = (format!("later-{revision}"), history.recipients.clone());
+    let request = Request { id, recipients, cluster_id: None, ..request("continuous") };
+    runtime().block_on(async {
+        let etcd = EtcdClient::like_etcdctl(&member.url, None).await.unwrap();
+        take(&etcd, &history.store(), &NoLimit, &request, now(), &Progress::default())
+            .await
+            .unwrap();
+    });
+    revision
 }
 
 fn a_deletion_is_found(program: PathBuf) {
@@ -41,14 +63,15 @@ fn a_deletion_is_found(program: PathBuf) {
     let recording = history.record(&cluster);
     recording.says("took the snapshot");
     let before = writes.make(member, 50);
-    member.etcdctl(&["put", DEFINITION, r#"{"deletionTimestamp":"2026-01-01T00:00:00Z"}"#]);
+    member.etcdctl(&["put", DEFINITION, TERMINATING]);
     writes.make(member, 50);
     member.etcdctl(&["del", DEFINITION]);
     history.reaches(writes.make(member, 50).revision, &recording);
 
-    let deletion =
-        |key: &str| ask(&history, Question::Deletion(Keys(vec![key.into()])), program.clone());
-    let (answer, past) = deletion(DEFINITION).unwrap();
+    let deletion = |key: &str| ask(&history, key, NEWEST);
+    let (answer, mut past) = deletion(DEFINITION).unwrap();
+    past.members[0].program = program;
+    past.start_all();
     assert_eq!(Vec::from_iter(answer.changes.iter().map(|it| it.version)), [1, 2, 0]);
     assert_eq!(answer.first, before.revision);
     assert!(State::of(&past.members[0], before.revision).records == before.records);
@@ -74,6 +97,106 @@ fn etcd_3_6_serves_the_time_before_a_deletion() {
 #[ignore = "needs etcd"]
 fn etcd_3_7_serves_the_time_before_a_deletion() {
     a_deletion_is_found(other_etcd("etcd-3.7"));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_deletion_is_read_from_the_newest_snapshot_that_can_answer() {
+    let (cluster, history, mut writes) = (Cluster::start(1, &[]), encrypted(), Writes::new());
+    let member = &cluster.members[0];
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    let mut snapshot_after = |commands: &[&[&str]]| {
+        commands.iter().for_each(|args| drop(member.etcdctl(args)));
+        history.reaches(writes.make(member, 20).revision, &recording);
+        compact_and_take_snapshot(&history, member)
+    };
+    let first = snapshot_after(&[
+        &["put", "early", "1"],
+        &["put", "slow", "1"],
+        &["put", "quick", "1"],
+        &["put", DEFINITION, "{}"],
+    ]);
+    snapshot_after(&[&["del", "early"], &["put", DEFINITION, TERMINATING]]);
+    let third = snapshot_after(&[&["del", DEFINITION], &["put", "slow", "terminating"]]);
+    let before = writes.make(member, 20);
+    for args in [&["del", "quick"][..], &["del", "slow"], &["put", "quick", "again"]] {
+        member.etcdctl(args);
+    }
+    history.reaches(State::of(member, 0).revision, &recording);
+    drop(recording);
+
+    let answer = |key, before| ask(&history, key, before).unwrap().0;
+    for (key, snapshot) in [("quick", third), ("early", first), (DEFINITION, first)] {
+        let (newest, oldest) = (answer(key, NEWEST), answer(key, None));
+        assert_eq!((newest.incomplete_until, oldest.incomplete_until), (Some(snapshot), None));
+        assert_eq!((newest.changes.last(), newest.last), (oldest.changes.last(), oldest.last));
+    }
+    // The plugin sees that the object was being deleted before that snapshot, and asks again.
+    let versions = |it: &Answer| Vec::from_iter(it.changes.iter().map(|it| it.version));
+    let slow = answer("slow", NEWEST);
+    assert_eq!((versions(&slow), slow.incomplete_until), (vec![2, 0], Some(third)));
+    assert_eq!(versions(&answer("slow", Some(slow.changes[0].revision))), [1, 2, 0]);
+
+    let catalog = history.catalog();
+    let snapshots = catalog.backups.iter().filter(|it| it.manifest.revision < third);
+    let segments = catalog.segments.keys().filter(|it| it.last <= third);
+    for name in snapshots.map(|it| it.name.data()).chain(segments.map(|it| it.name())) {
+        let file = history.path().join(name);
+        std::fs::write(&file, vec![0; std::fs::read(&file).unwrap().len()]).unwrap();
+    }
+    assert!(ask(&history, "quick", None).is_err());
+    let (_, mut past) = ask(&history, "quick", NEWEST).unwrap();
+    past.start_all();
+    assert!(State::of(&past.members[0], before.revision).records == before.records);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_writes_before_a_deletion_do_not_make_its_database_large() {
+    let (cluster, history) = (Cluster::start(1, &[]), History::new());
+    let member = &cluster.members[0];
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    member.etcdctl(&["put", "object", "1"]);
+    member.call(async |etcd| {
+        for _ in 0..40 {
+            etcd.put("ballast", vec![b'x'; 1_000_000], None).await.unwrap();
+        }
+    });
+    let before = State::of(member, 0);
+    member.etcdctl(&["put", "object", "terminating"]);
+    member.etcdctl(&["del", "object"]);
+    history.reaches(before.revision + 2, &recording);
+
+    let (answer, mut past) = ask(&history, "object", NEWEST).unwrap();
+    let database = past.members[0].root.join("data/member/snap/db");
+    assert!(std::fs::metadata(database).unwrap().len() < 2_000_000);
+    assert_eq!((answer.first, answer.changes.len()), (before.revision, 3));
+    past.start_all();
+    assert!(State::of(&past.members[0], before.revision).records == before.records);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
+    let (cluster, history) = (Cluster::start(1, &[]), encrypted());
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    let state = Writes::new().make(&cluster.members[0], 100);
+    history.reaches(state.revision, &recording);
+    drop(recording);
+
+    let (store, dir) =
+        (history.store().with_keys(history.keys.clone()), tempfile::tempdir().unwrap());
+    let (out, space) =
+        (dir.path().join("out.db"), DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 });
+    let chain = history.catalog().chains(Moment::Latest, &TimeZone::UTC).unwrap().remove(0);
+    let staged = runtime().block_on(chain.stage(&store, &out, &space)).unwrap();
+    assert_eq!(std::fs::read_dir(out.with_extension("part")).unwrap().count(), 1);
+    std::fs::remove_dir_all(history.path()).unwrap();
+    runtime().block_on(staged.write(&out)).unwrap();
+    assert_serves(&out, &state, &etcd_bin("etcd"));
 }
 
 #[test]

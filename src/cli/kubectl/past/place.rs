@@ -28,6 +28,8 @@ pub(in crate::kubectl) struct Place {
     pub(super) cluster: String,
     pub(super) node: String,
     pub(super) source: Source,
+    /// As in [`crate::past::Request`].
+    pub(in crate::kubectl) snapshot_before: Option<i64>,
     pub(super) keys: Identities,
     pub(super) agent: PodSpec,
     pub(super) etcd: Container,
@@ -97,6 +99,7 @@ impl Place {
                     cluster: name,
                     node,
                     source,
+                    snapshot_before: None,
                     keys,
                     agent,
                     etcd,

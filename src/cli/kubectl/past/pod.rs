@@ -43,6 +43,7 @@ pub(super) fn manifest(
         cluster: place.cluster.clone(),
         source: place.source.clone(),
         question,
+        snapshot_before: place.snapshot_before,
         client_certificate: client_certificate.to_owned(),
         sealed_identity: place.has_keys().then(|| format!("{IDENTITY_DIR}/sealed").into()),
         dir: WORK.into(),

@@ -8,6 +8,8 @@ mod object;
 mod plan;
 mod select;
 
+use std::ops::ControlFlow::{self, Break, Continue};
+
 use clap::Args;
 use etcd_operator_backup::history::{Change, Moment, Question, local_zone};
 use serde_json::Value;
@@ -23,6 +25,10 @@ use super::verdict::Verdict;
 use crate::identity::IdentityFlag;
 use crate::output::{confirm, count, errln, print, say, table};
 use crate::snapshot::parse_moment;
+
+const OPTIONS: (&str, Interrupt) = ("default", Interrupt::Ends);
+/// A revision that every snapshot precedes.
+const NEWEST: i64 = i64::MAX;
 
 #[derive(Args)]
 pub(super) struct Undelete {
@@ -82,45 +88,66 @@ impl Undelete {
     }
 
     async fn read(&self, session: &Session, target: &Target) -> Result<Selected, KubectlError> {
-        let options = ("default", Interrupt::Ends);
         let moment = match self.to {
             Some(moment) => moment,
-            None => {
-                let place = Place::find(session, Moment::Latest, &self.identity).await?;
-                let question = Question::Deletion(target.keys(&place.prefix()));
-                let read = async |past: &Past| {
-                    let revision = before_deletion(target, past).await?;
-                    // Only a slow deletion reaches back further than this database.
-                    match revision >= past.answer.first {
-                        true => select::at(past, target, revision).await.map(Ok),
-                        false => Ok(Err(Moment::Revision(revision))),
-                    }
-                };
-                let found = Past::with(session, &place, question, options, read).await;
-                let found = found.map_err(|error| match error {
-                    KubectlError::Past(why) => KubectlError::Past(format!("{target}: {why}")),
-                    other => other,
-                });
-                match found? {
-                    Ok(selected) => return Ok(selected),
-                    Err(moment) => moment,
+            None => match self.search(session, target).await {
+                Ok(Ok(selected)) => return Ok(selected),
+                Ok(Err(moment)) => moment,
+                Err(KubectlError::Past(why)) => {
+                    return Err(KubectlError::Past(format!("{target}: {why}")));
                 }
-            }
+                Err(other) => return Err(other),
+            },
         };
         let read = async |past: &Past| select::at(past, target, past.answer.last).await;
         Past::with(
             session,
             &Place::find(session, moment, &self.identity).await?,
             Question::At(moment),
-            options,
+            OPTIONS,
             read,
         )
         .await
     }
+
+    /// Finds the objects before the last deletion, or else only that moment.
+    async fn search(
+        &self,
+        session: &Session,
+        target: &Target,
+    ) -> Result<Result<Selected, Moment>, KubectlError> {
+        let mut place = Place::find(session, Moment::Latest, &self.identity).await?;
+        place.snapshot_before = Some(NEWEST);
+        loop {
+            let read = async |past: &Past| {
+                Ok(match before_deletion(target, past).await? {
+                    Break(revision) if revision >= past.answer.first => {
+                        Break(Ok(select::at(past, target, revision).await?))
+                    }
+                    // Only a slow deletion reaches back further than this database.
+                    Break(revision) => Break(Err(Moment::Revision(revision))),
+                    Continue(step) => Continue(step),
+                })
+            };
+            let question = Question::Deletion(target.keys(&place.prefix()));
+            let step = match Past::with(session, &place, question, OPTIONS, read).await? {
+                Break(found) => return Ok(found),
+                Continue(step) => step,
+            };
+            errln!("The deletion began before that snapshot, so an older one is read.");
+            // Each attempt costs a pod, so the third starts at the oldest.
+            place.snapshot_before = (place.snapshot_before == Some(NEWEST)).then_some(step);
+        }
+    }
 }
 
-/// The last revision before anything of the object was being deleted.
-async fn before_deletion(target: &Target, past: &Past) -> Result<i64, KubectlError> {
+/// The last revision before anything of the object was being deleted. If only an older snapshot can
+/// tell, the search continues before the earliest step that this one has. Only an API server can
+/// read whether an object is being deleted, so the pod cannot know that beforehand.
+async fn before_deletion(
+    target: &Target,
+    past: &Past,
+) -> Result<ControlFlow<i64, i64>, KubectlError> {
     let is_uninstalled = |it: &Value| {
         target.is_release && text(it, "/metadata/labels/status").starts_with("uninstall")
     };
@@ -133,12 +160,15 @@ async fn before_deletion(target: &Target, past: &Past) -> Result<i64, KubectlErr
         }
         first = Some(change);
     }
+    if let Some(first) = first.filter(|it| Some(it.revision) <= past.answer.incomplete_until) {
+        return Ok(Continue(first.revision));
+    }
     // Helm also deletes the oldest revisions of a release that is installed.
     let first = first.filter(|_| was_uninstalled || !target.is_release);
     let first = first.ok_or_else(|| KubectlError::Past("it was not uninstalled by Helm".into()))?;
     let time = first.time.map(|it| format!(" at {}", Moment::Time(it).describe(&local_zone())));
     errln!("{target} was deleted{} (revision {}).", time.unwrap_or_default(), first.revision);
-    Ok(first.revision - 1)
+    Ok(Break(first.revision - 1))
 }
 
 fn show(steps: &[Step], unreadable: &[String]) {
