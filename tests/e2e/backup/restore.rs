@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::Fixture;
 use crate::support::backups::{
-    BROKEN_BY_A_RESTORE, assert_has_backup, bucket, create_marker, with_backup,
+    BROKEN_BY_A_RESTORE, assert_has_backup, before_restore, bucket, create_marker, with_backup,
 };
 use crate::support::objects::{self, NAMESPACE, get, kubectl, object};
 use crate::support::runbook::Runbook;
@@ -130,17 +130,12 @@ fn assert_restore_is_not_repeated(fixture: &Fixture, restore: &Value, after: &Va
 fn undo_restore(fixture: &Fixture) {
     // The runbook's commands undo the restore.
     let runbook = Runbook::page(fixture, "undo-restore.md");
-    let newest = "ls -t /var/lib/etcd-operator/kube-system/<cluster>/backups/before-restore/*.zst \
-        | head -n 1";
     let kept: Vec<(String, String)> = fixture
         .bed
         .options()
         .all()
         .iter()
-        .filter_map(|node| {
-            let out = runbook.run(node, newest, &[("<cluster>", "kube-etcd")]).unwrap();
-            Some((node.name.clone(), out.lines().find(|line| line.starts_with('/'))?.to_owned()))
-        })
+        .filter_map(|node| Some((node.name.clone(), before_restore(fixture, node)?)))
         .collect();
     let [(owner, file)] = kept.as_slice() else {
         panic!("exactly one node has the backup: {kept:?}")

@@ -12,7 +12,7 @@ use serde_json::json;
 use super::{
     KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded, write_a_snapshots_worth,
 };
-use crate::support::backups::{bucket, create_marker};
+use crate::support::backups::{before_restore, bucket, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::{recover, until_keeper_reports};
@@ -118,6 +118,8 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
         !automatic.is_empty() && automatic.iter().all(|it| it.contains(".age")),
         "{automatic:?}"
     );
+    let newest = automatic.iter().rfind(|it| it.ends_with(".db.zst.age")).unwrap();
+    assert!(before_restore(&fixture, node).unwrap().ends_with(newest), "{automatic:?}");
     assert_eq!(markers(&fixture), ["1", "2"]);
 
     kubectl(&fixture, &["delete", "etcdbackups", "--all", "-n", NAMESPACE]);

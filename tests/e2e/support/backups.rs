@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
+use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::stores::{ID, SECRET, Server};
 use etcd_operator_witness::Invariant;
 use serde_json::{Value, json};
 
 use super::Fixture;
 use super::objects::{NAMESPACE, kubectl, object, status};
+use super::runbook::Runbook;
 
 /// The invariants that a restore breaks, because later writes are lost and a new cluster starts.
 /// Watches and revisions must still never go backwards.
@@ -42,6 +44,16 @@ pub fn create_marker(fixture: &Fixture, name: &str) {
 pub fn assert_has_backup(fixture: &Fixture) {
     let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
     assert!(names.contains("before-the-backup") && !names.contains("after-the-backup"), "{names}");
+}
+
+/// The backup from before the last restore that the runbook finds on a node.
+#[must_use]
+pub fn before_restore(fixture: &Fixture, node: &Node) -> Option<String> {
+    let newest = "ls -t /var/lib/etcd-operator/kube-system/<cluster>/backups/before-restore/*.db.zst* \
+        | grep -v '#' | head -n 1";
+    let runbook = Runbook::page(fixture, "undo-restore.md");
+    let out = runbook.run(node, newest, &[("<cluster>", "kube-etcd")]).unwrap();
+    out.lines().find(|line| line.starts_with('/')).map(str::to_owned)
 }
 
 /// The Secret and the `s3` spec for a bucket on this server.
