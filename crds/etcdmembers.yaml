@@ -1384,8 +1384,8 @@ spec:
                 type: object
               leftoverGiB:
                 description: |-
-                  Size in GiB, rounded down, of the data that earlier members of this cluster left on the
-                  node. Unset below 1 GiB.
+                  Size in GiB, rounded down, of what stays on the node until it is deleted by hand: the data
+                  of earlier members, snapshots, and backups that nothing prunes. Unset below 1 GiB.
                 format: int64
                 type: integer
               observedGeneration:

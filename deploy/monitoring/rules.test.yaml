@@ -142,7 +142,7 @@ tests:
         exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, type: MembersReconciled, instance: a}, exp_annotations: {summary: "c: an agent or a keeper cannot apply its desired state"}}]
       - alertname: EtcdLeftoverDataLarge
         eval_time: 110m
-        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, node: cp1, instance: a}, exp_annotations: {summary: "c: earlier members left 40GiB of data on cp1"}}]
+        exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: c, node: cp1, instance: a}, exp_annotations: {summary: "c: 40GiB of old data and backups are left on cp1"}}]
       - alertname: EtcdOperatorHolds
         eval_time: 110m
         exp_alerts: [{exp_labels: {severity: warning, etcd_cluster: d, reason: NotEnoughNodes, instance: a}, exp_annotations: {summary: "d: the operator is blocked (NotEnoughNodes) and needs attention"}}]

@@ -126,7 +126,7 @@ groups:
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.etcd_cluster }}: earlier members left {{ $value | humanize1024 }}B of data on {{ $labels.node }}"
+          summary: "{{ $labels.etcd_cluster }}: {{ $value | humanize1024 }}B of old data and backups are left on {{ $labels.node }}"
       - alert: EtcdOperatorHolds
         expr: max without (cluster) (etcd_operator_hold{reason!~"EtcdUnreachable|HoldBootRemoval"} == 1)
         for: 10m

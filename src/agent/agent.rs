@@ -1,8 +1,10 @@
 //! The state that all parts of the agent share.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcd_operator_backup::Identities;
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
@@ -22,6 +24,8 @@ pub(crate) struct Agent {
     /// Serializes the backups and restore drills of all clusters, because each uses about 30 MiB of
     /// memory.
     pub(crate) backup_lock: tokio::sync::Mutex<()>,
+    /// The clusters that have an EtcdMember of this node, once those have been listed.
+    pub(crate) managed: watch::Sender<BTreeSet<String>>,
     tasks: Mutex<JoinSet<()>>,
 }
 
@@ -35,6 +39,7 @@ impl Agent {
             key: Identities::generate(),
             drain_lock: tokio::sync::Mutex::new(()),
             backup_lock: tokio::sync::Mutex::new(()),
+            managed: watch::Sender::default(),
             tasks: Mutex::default(),
         })
     }

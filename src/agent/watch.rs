@@ -80,6 +80,7 @@ async fn watch_members(mut workers: Workers, servers: &ApiServers) -> Infallible
                     break;
                 }
             }
+            workers.publish_clusters();
         }
         // A new watcher starts with a list, whose success shows that the API is back.
         workers.connection.send_replace(Connection::Lost);
@@ -146,6 +147,13 @@ impl Workers {
         );
         let writes = status::write(self.api.clone(), members, statuses);
         Worker { member, tasks: [tokio::spawn(reconciles), tokio::spawn(writes)] }
+    }
+
+    fn publish_clusters(&self) {
+        if *self.connection.borrow() == Connection::Established {
+            let cluster = |worker: &Worker| worker.member.borrow().spec.cluster_name.clone();
+            self.agent.managed.send_replace(self.by_name.values().map(cluster).collect());
+        }
     }
 
     fn stop(&mut self, name: &str) {

@@ -22,21 +22,13 @@ pub(crate) fn measure(dir: &Path, member: &str) -> Option<DataSize> {
     })
 }
 
-/// The GiB in a cluster's data directory that are not the current member's: the archive, and what
-/// did not fit into it.
-pub(crate) fn leftover_gib(cluster: &Path, current: Option<&Path>) -> Option<i64> {
-    let entries = fs::read_dir(cluster).ok()?.flatten().map(|entry| entry.path());
-    let others = entries.filter(|path| Some(path.as_path()) != current && path.is_dir());
-    i64::try_from(others.map(|path| size(&path)).sum::<io::Result<u64>>().ok()? >> 30).ok()
-}
-
 /// Sums the lengths of all files below a directory, including a snapshot that is being received as
 /// `member/snap/tmp…`. It uses lengths instead of blocks, so that etcd's preallocation (64 MB per
 /// WAL file) appears in few steps.
 ///
 /// Unlike `etcd_operator_node::disk::size`, it tolerates files that a running etcd removes, and
 /// does not count links.
-fn size(dir: &Path) -> io::Result<u64> {
+pub(super) fn size(dir: &Path) -> io::Result<u64> {
     let entries = match fs::read_dir(dir) {
         // etcd has not run here yet, or the directory was removed during the scan.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(0),
@@ -83,16 +75,6 @@ mod tests {
         assert_eq!(mib(&dir), 65);
         file(&dir.join("member/snap/tmp123456789"), 10 << 20);
         assert_eq!(mib(&dir), 74);
-    }
-
-    #[test]
-    fn leftovers_are_everything_but_the_current_member() {
-        let root = tempfile::tempdir().unwrap();
-        for (dir, gib) in [("cp1-3", 8), ("cp1-2", 2), ("archive/cp1-1", 32)] {
-            file(&root.path().join(dir).join("member/snap/db"), gib << 30);
-        }
-        assert_eq!(leftover_gib(root.path(), Some(&root.path().join("cp1-3"))), Some(34));
-        assert_eq!(leftover_gib(root.path(), None), Some(42));
     }
 
     #[test]

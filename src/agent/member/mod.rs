@@ -8,6 +8,7 @@ pub(crate) mod image_check;
 pub(crate) mod keeper_binary;
 pub(crate) mod keeper_status;
 pub(crate) mod keys;
+pub(crate) mod leftovers;
 pub(crate) mod manifest;
 pub(crate) mod order;
 #[cfg(test)]

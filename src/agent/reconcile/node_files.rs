@@ -7,7 +7,7 @@ use crate::args::boot_pki;
 use crate::context::MemberContext;
 use crate::member::keys::KeySet;
 use crate::member::seat::{self, QuorumCheck};
-use crate::member::{data_size, image_check, keeper_status, manifest};
+use crate::member::{data_size, image_check, keeper_status, leftovers, manifest};
 use crate::mode::Mode;
 use crate::provision::{self, Inputs, Report};
 use crate::relay;
@@ -50,9 +50,7 @@ pub(super) fn sync(
     (mode.provision)(context, inputs, &mut report);
     if scan == Scan::Full {
         report.status.api_servers = api_servers::scan(&args.proc);
-        let paths = context.paths();
-        let current = context.active_seat().map(|seat| paths.member_files(&seat.order.member_name));
-        let measured = data_size::leftover_gib(&paths.data, current.as_deref());
+        let measured = leftovers::gib(context);
         report.status.leftover_gib = measured.unwrap_or(report.status.leftover_gib);
     }
     observe_member(context, inputs.quorum.as_ref(), &mut report);

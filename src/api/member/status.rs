@@ -122,8 +122,8 @@ pub struct EtcdMemberStatus {
     /// Size of the member's data. Reported only while `spec.seat.measureData` is true.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataSize>,
-    /// Size in GiB, rounded down, of the data that earlier members of this cluster left on the
-    /// node. Unset below 1 GiB.
+    /// Size in GiB, rounded down, of what stays on the node until it is deleted by hand: the data
+    /// of earlier members, snapshots, and backups that nothing prunes. Unset below 1 GiB.
     #[serde(default, rename = "leftoverGiB", skip_serializing_if = "is_zero")]
     pub leftover_gib: i64,
     /// Whether the address in the member's URLs is missing from all of the node's interfaces, so

@@ -62,7 +62,7 @@ gauges! {
         "Expiry time of a certificate of a node's member or API server, or of the CA that its \
          etcd has loaded";
     LEFTOVER = "leftover_data_bytes":
-        "Data that earlier members left on a node, rounded down to GiB";
+        "Data of earlier members and backups that nothing prunes on a node, rounded down to GiB";
     LAST_RECONCILE = "last_pass_timestamp_seconds":
         "Time at which the last successful reconcile of this EtcdCluster finished";
 }
