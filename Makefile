@@ -24,7 +24,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay conformance crash-points power-cuts bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages claim-target
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay conformance crash-points power-cuts small-disk bench bench-backup bench-history bench-usage bench-relay mutants fuzz crds docs dist build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -95,6 +95,9 @@ crash-points: claim-target ## The simulated controller and agents crash at every
 
 power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
 	@tests/suites.sh power-cuts
+
+small-disk: packages ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
+	@tests/suites.sh small-disk
 
 bench: export BED_OPERATOR_BIN ?= $(RELEASE_BIN)
 bench: build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, fifty_clusters or many_nodes

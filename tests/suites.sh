@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # Runs a tier of the tests, and fails if one of its suites ran no test. docs/development.md describes the tiers; the soak is in soak.sh.
-# usage: suites.sh check|test|bench|power-cuts
+# usage: suites.sh check|test|bench|power-cuts|small-disk
 #   FILTER=REGEX    only the tests whose names match
 #   TEST_SEED=N     seed of the random tests (default: 1, and a new one for power-cuts)
 #   CUTS=N          power-cuts: their number (default: 100)
+#   MINUTES=N       small-disk: how long it writes (default: 30)
 set -euo pipefail
 tier=${1:-}
-[[ $tier =~ ^(check|test|bench|power-cuts)$ ]] || { echo "usage: suites.sh check|test|bench|power-cuts" >&2; exit 2; }
+[[ $tier =~ ^(check|test|bench|power-cuts|small-disk)$ ]] || { echo "usage: suites.sh check|test|bench|power-cuts|small-disk" >&2; exit 2; }
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/runner.sh
 . tests/runner.sh
@@ -66,6 +67,7 @@ case $tier in
         if is_wanted "$scenarios"; then in_lanes scenarios "$scenarios"; fi
         ;;
     bench) in_lanes benchmarks 'binary(e2e) & test(/^bench::/)' --no-capture ;;
+    small-disk) in_lanes small-disk 'binary(e2e) & test(/^history::small_disk::/)' --no-capture ;;
     power-cuts)
         if has_loop_device; then
             in_lanes power-cuts 'binary(e2e) & test(/^power_cuts::/)' --success-output immediate

@@ -46,6 +46,15 @@ impl Bed {
     /// # Errors
     /// If the machine has no loop device.
     pub fn use_loop_disks(&self) -> Result<()> {
+        self.use_small_loop_disks(u64::MAX)
+    }
+
+    /// Like [`Self::use_loop_disks`], with file systems of at most so many bytes. etcd, the operator
+    /// and the kubelet share one.
+    ///
+    /// # Errors
+    /// If the machine has no loop device, or a node's files do not fit.
+    pub fn use_small_loop_disks(&self, bytes: u64) -> Result<()> {
         run(&["losetup", "--find"]).map_err(|why| {
             Error::Missing(format!("  a loop device, for disks that lose unsynced data: {why}"))
         })?;
@@ -54,7 +63,9 @@ impl Bed {
             return Ok(());
         }
         self.power_cut(&nodes)?;
-        nodes.iter().flat_map(|node| Disk::all(&self.layout, node)).try_for_each(Disk::create)?;
+        for disk in nodes.iter().flat_map(|node| Disk::all(&self.layout, node)) {
+            Disk { size: disk.size.min(bytes), ..disk }.create()?;
+        }
         progress("from now on a power cut drops what was not synced");
         self.start(&nodes)
     }

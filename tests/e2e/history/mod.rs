@@ -1,6 +1,7 @@
 //! Continuous backups, the past, and undelete.
 
 mod restore;
+mod small_disk;
 mod undelete;
 
 use std::io::Read as _;

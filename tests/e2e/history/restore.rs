@@ -18,7 +18,7 @@ use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::{recover, until_keeper_reports};
 use crate::support::{Fixture, space};
 
-fn markers(fixture: &Fixture) -> Vec<String> {
+pub(super) fn markers(fixture: &Fixture) -> Vec<String> {
     let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
     names.lines().filter_map(|it| Some(it.strip_prefix("configmap/marker-")?.to_owned())).collect()
 }
@@ -32,7 +32,7 @@ fn record_into(fixture: &Fixture, server: &Server) {
     until_recorded(fixture, "far", 1);
 }
 
-fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str]) {
+pub(super) fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str]) {
     fixture.plugin(
         &[&["restore", backup, "--to", to, "--may-lose-writes"], flags].concat(),
         0,
