@@ -7,7 +7,7 @@ use etcd_operator_bed::layout::{API_PORT, Node};
 use etcd_operator_bed::node;
 
 use crate::support::Fixture;
-use crate::support::backups::{assert_has_backup, create_marker};
+use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record};
 use crate::support::objects::{NAMESPACE, get, kubectl, status, wait_ready};
 use crate::support::runbook::Runbook;
 use crate::support::user::{IMAGE, User};
@@ -29,7 +29,9 @@ fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
     let fixture = &user.fixture;
     unnoticed(fixture, "scale to 3", None, || drop(user.run(&script(fixture, "Scale"))));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    wipe(fixture, &nodes[2]);
+    // The second of the two nodes that record is never cp1.
+    wipe(fixture, &until_nodes_record(fixture, 2)[1]);
+    until_nodes_record(fixture, 2);
     restore(&user);
 
     kubectl(fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
@@ -87,7 +89,10 @@ fn wipe(fixture: &Fixture, victim: &Node) {
         fixture.bed.start(std::slice::from_ref(victim)).unwrap();
         fixture.until("it is replaced", LIMIT, || {
             let members = fixture.members();
-            members.len() == 3 && members[..2] == ["cp1-1", "cp2-1"] && members[2] != "cp3-1"
+            let is_right = |(name, node): (&String, &str)| {
+                (*name == format!("{node}-1")) != (node == victim.name) && name.starts_with(node)
+            };
+            members.len() == 3 && members.iter().zip(["cp1", "cp2", "cp3"]).all(is_right)
         });
         wait_ready(fixture, "kube-etcd", 3, LIMIT);
     });

@@ -9,12 +9,10 @@ use std::io::Read as _;
 use serde_json::json;
 
 use crate::support::Fixture;
+use crate::support::backups::{KEY_FILE, RECIPIENT};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, status};
 
-/// The private key of [`RECIPIENT`].
-const KEY_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/format-3/test-key.txt");
-const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
 const OTHER_RECIPIENT: &str = "age19kstqhxe096ypl8tdsf44xjw03hzp6tl6x7wlq8cfkc3aa50mf7s3h7jr9";
 
 /// Returns the error of the API server, if it rejects that.

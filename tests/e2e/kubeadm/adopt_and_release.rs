@@ -4,6 +4,7 @@ use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::node;
 
 use crate::support::Fixture;
+use crate::support::backups::{KEY_FILE, RECIPIENT, until_nodes_record};
 use crate::support::kubeadm::{ADOPT, LIMIT};
 use crate::support::objects::get;
 use crate::support::on_node::OPERATOR;
@@ -56,11 +57,13 @@ fn one_node_is_checked_adopted_and_released() {
 
     // etcd closes its two listeners in random order. `RUNS=10` is likely to see both.
     for _ in 0..std::env::var("RUNS").map_or(1, |runs| runs.parse().unwrap()) {
-        let adoption = fixture.under_workload(None, ADAPTIVE, || drop(adopt(&[])));
+        let adoption =
+            fixture.under_workload(None, ADAPTIVE, || drop(adopt(&["--recipient", RECIPIENT])));
         assert_unnoticed("adopt", &adoption);
         assert!(fixture.has_stand_in(node) && fixture.is_held(node));
         assert!(adopt(&[]).contains("Adopted 1 member."));
         assert!(get(&fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
+        assert_backups_are_encrypted(&fixture);
         // Monitoring finds the pod by its labels, and scrapes its node at kubeadm's port.
         let metrics = node::exec(node, &["curl", "-sS", "http://127.0.0.1:2381/metrics"]).unwrap();
         assert!(metrics.contains("etcd_server_has_leader 1"));
@@ -78,6 +81,21 @@ fn one_node_is_checked_adopted_and_released() {
         fixture.bed.kubectl(&["get", "crds", "-o", "name"]).is_ok_and(|crds| crds.trim().is_empty())
     });
     fixture.release(&[]);
+}
+
+/// That includes the backup from before the takeover, and holds after an `adopt` without the flag.
+fn assert_backups_are_encrypted(fixture: &Fixture) {
+    let cluster = fixture.cluster();
+    assert_eq!(cluster["spec"]["backupEncryption"]["recipients"][0], RECIPIENT);
+    let node = &until_nodes_record(fixture, 1)[0];
+    for name in ["before-changes", "default", "default/history"] {
+        let mut files = fixture.files(node, &format!("{OPERATOR}/backups/{name}"));
+        files.retain(|file| file != "history");
+        assert!(!files.is_empty() && files.iter().all(|it| it.contains(".age")), "{files:?}");
+    }
+    let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/before-changes"));
+    let verify = ["snapshot", "verify", "--identity", KEY_FILE];
+    fixture.succeed(fixture.operator_command(&verify).arg(dir));
 }
 
 #[test]

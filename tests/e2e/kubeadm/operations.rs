@@ -6,7 +6,7 @@ use etcd_operator_bed::faults::{self, Process};
 use serde_json::json;
 
 use crate::support::Fixture;
-use crate::support::backups::{assert_has_backup, create_marker};
+use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::recover;
@@ -39,7 +39,8 @@ fn restore(fixture: &Fixture, members: usize) {
 #[ignore = "needs a test bed"]
 fn a_member_whose_data_is_lost_is_replaced_and_a_backup_is_restored() {
     let fixture = Fixture::adopted(3);
-    let node = &fixture.bed.options().all()[1];
+    // Its copy of the default backup outlives its data.
+    let node = &until_nodes_record(&fixture, 2)[1];
     let before = fixture.untouched().members;
 
     fixture.bed.wipe(node).unwrap();
@@ -49,6 +50,7 @@ fn a_member_whose_data_is_lost_is_replaced_and_a_backup_is_restored() {
     });
     fixture.until_adopted(3, LIMIT);
     let _ = fixture.agreed_cluster();
+    until_nodes_record(&fixture, 2);
 
     back_up(&fixture);
     restore(&fixture, 3);

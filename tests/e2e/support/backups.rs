@@ -2,14 +2,25 @@
 
 use std::time::Duration;
 
+use etcd_operator_backup::Store;
+use etcd_operator_backup::history::{Catalog, Moment, TimeZone};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::stores::{ID, SECRET, Server};
 use etcd_operator_witness::Invariant;
 use serde_json::{Value, json};
 
-use super::Fixture;
+use super::clients::block_on;
+use super::kubeadm::LIMIT;
 use super::objects::{NAMESPACE, kubectl, object, status};
+use super::on_node::OPERATOR;
 use super::runbook::Runbook;
+use super::{Fixture, space};
+
+/// The private key of [`RECIPIENT`].
+pub const KEY_FILE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/format-3/test-key.txt");
+/// A public key of age.
+pub const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
 
 /// The invariants that a restore breaks, because later writes are lost and a new cluster starts.
 /// Watches and revisions must still never go backwards.
@@ -44,6 +55,23 @@ pub fn create_marker(fixture: &Fixture, name: &str) {
 pub fn assert_has_backup(fixture: &Fixture) {
     let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
     assert!(names.contains("before-the-backup") && !names.contains("after-the-backup"), "{names}");
+}
+
+/// Waits until the files of so many nodes can restore the current revision from the default backup,
+/// and returns those nodes.
+#[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
+pub fn until_nodes_record(fixture: &Fixture, copies: usize) -> Vec<Node> {
+    let (moment, mut nodes) = (Moment::Revision(space::revision(fixture)), Vec::new());
+    let has_it = |node: &Node| {
+        let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
+        let catalog = block_on(async { Catalog::of(&Store::directory(&dir)?).await });
+        catalog.and_then(|it| it.chains(moment, &TimeZone::UTC)).is_ok_and(|it| !it.is_empty())
+    };
+    fixture.until(&format!("{copies} nodes have recorded the present"), LIMIT, || {
+        nodes = fixture.bed.options().all().into_iter().filter(has_it).collect();
+        nodes.len() >= copies
+    });
+    nodes
 }
 
 /// The backup from before the last restore that the runbook finds on a node.

@@ -47,6 +47,6 @@ fn path_of(kind: &str, name: &str) -> Option<String> {
     Some(format!("/apis/etcd.database.coreos.com/v1beta2/namespaces/{NAMESPACE}/{resource}/{name}"))
 }
 
-fn block_on<T>(future: impl Future<Output = T>) -> T {
+pub(super) fn block_on<T>(future: impl Future<Output = T>) -> T {
     Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
