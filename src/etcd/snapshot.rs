@@ -1,6 +1,6 @@
 //! Verifies a snapshot while it streams. etcd appends the SHA-256 of the database (32 bytes).
 
-use sha2::{Digest, Sha256};
+use ring::digest::{Context, SHA256};
 
 const TRAILER: usize = 32;
 
@@ -19,11 +19,16 @@ pub struct DigestMismatch {
 }
 
 /// Hashes all but the last 32 bytes of a stream.
-#[derive(Default)]
 pub struct TrailingDigest {
-    hasher: Sha256,
+    hasher: Context,
     tail: Vec<u8>,
     bytes: u64,
+}
+
+impl Default for TrailingDigest {
+    fn default() -> Self {
+        Self { hasher: Context::new(&SHA256), tail: Vec::new(), bytes: 0 }
+    }
 }
 
 impl TrailingDigest {
@@ -46,9 +51,9 @@ impl TrailingDigest {
     /// # Errors
     /// When the stream was truncated or altered.
     pub fn finish(self) -> Result<(u64, String), DigestMismatch> {
-        let digest = self.hasher.finalize();
-        if self.tail.as_slice() == digest.as_slice() {
-            return Ok((self.bytes, hex(&digest)));
+        let digest = self.hasher.finish();
+        if self.tail.as_slice() == digest.as_ref() {
+            return Ok((self.bytes, hex(digest.as_ref())));
         }
         Err(DigestMismatch { bytes: self.bytes })
     }
@@ -62,6 +67,8 @@ pub fn hex(bytes: &[u8]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest as _, Sha256};
+
     use super::*;
 
     fn stream(body: &[u8]) -> Vec<u8> {

@@ -221,8 +221,7 @@ impl Staged {
             let mut options = File::options();
             options.read(true).write(true).create_new(true).mode(0o600);
             let file = options.open(self.space.dir.join("out.db"))?;
-            let written = self.fold(&self.base()).write(file.try_clone()?, &self.space)?;
-            file.sync_all()?;
+            let written = self.fold(&self.base()).write(file, &self.space)?;
             Ok((self, written))
         })
         .await?;

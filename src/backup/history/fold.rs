@@ -127,7 +127,7 @@ impl Fold<'_> {
         Ok(all)
     }
 
-    /// Returns the size of the snapshot, and its digest in hex.
+    /// Writes and syncs the snapshot. Returns its size, and its digest in hex.
     pub(super) fn write(
         &self,
         out: File,

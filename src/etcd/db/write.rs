@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
-use sha2::{Digest as _, Sha256};
+use ring::digest::{Context, Digest, SHA256};
 
 use super::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, checksum};
 use crate::snapshot::hex;
@@ -86,18 +86,20 @@ impl Writer {
         Ok(file)
     }
 
-    /// Completes the file, without syncing it. Returns its size, and the digest at its end in hex.
+    /// Completes the file and syncs it. Returns its size, and the digest at its end in hex.
     pub fn finish(self) -> io::Result<(u64, String)> {
         let mut file = self.finish_database()?;
         let size = file.stream_position()?;
-        file.rewind()?;
-        let (mut hasher, mut buffer) = (Sha256::new(), vec![0; BUFFER]);
-        while let read @ 1.. = file.read(&mut buffer)? {
-            hasher.update(buffer.get(..read).unwrap_or_default());
-        }
-        let digest = hasher.finalize();
-        file.write_all(&digest)?;
-        Ok((size + digest.len() as u64, hex(&digest)))
+        // The digest starts with the meta pages, which come last, so it needs a pass of its own.
+        // The disk works meanwhile.
+        let digest = std::thread::scope(|scope| {
+            let sync = std::thread::Builder::new().spawn_scoped(scope, || file.sync_data())?;
+            let digest = digest_of(&file);
+            sync.join().map_err(|_| io::Error::other("the sync was interrupted"))?.and(digest)
+        })?;
+        file.write_all(digest.as_ref())?;
+        file.sync_all()?;
+        Ok((size + digest.as_ref().len() as u64, hex(digest.as_ref())))
     }
 
     fn add(&mut self, height: usize, name: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
@@ -165,6 +167,15 @@ impl Writer {
         self.end += pages as u64;
         Ok(id)
     }
+}
+
+fn digest_of(mut file: &File) -> io::Result<Digest> {
+    file.rewind()?;
+    let (mut hasher, mut buffer) = (Context::new(&SHA256), vec![0; BUFFER]);
+    while let read @ 1.. = file.read(&mut buffer)? {
+        hasher.update(buffer.get(..read).unwrap_or_default());
+    }
+    Ok(hasher.finish())
 }
 
 fn header(id: u64, flags: u16, count: u16, overflow: u32) -> Vec<u8> {
