@@ -218,30 +218,50 @@ fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String 
     if copies.is_empty() {
         return String::new();
     }
-    let mut rows = vec![["NAME", "WHERE", "SNAPSHOTS", "SIZE", "RESTORABLE"].map(str::to_owned)];
+    let mut rows =
+        vec![["NAME", "WHERE", "SNAPSHOTS", "SIZE", "LIMIT", "RESTORABLE"].map(str::to_owned)];
     let mut notes = Vec::new();
     for copy in copies {
         let place = if copy.node.is_empty() { &copy.path } else { &copy.node };
-        let time = |time| if time < now { Moment::Time(time).describe(zone) } else { "now".into() };
+        let time = |time| Moment::Time(time).describe(zone);
         // The start is rounded up, so that it can be given back as a moment.
         let start = |from: Timestamp| time(from + Duration::from_millis(999));
-        let windows = copy.times(now).into_iter();
-        let mut windows =
-            windows.map(|(from, until)| format!("{} to {}", start(from), time(until)));
+        let times = copy.times(now);
+        // An earlier window may end in the future too, if the node's clock was ahead.
+        let mut windows = times.iter().enumerate().map(|(index, (from, until))| {
+            let is_growing = index + 1 == times.len() && copy.is_current(now);
+            format!("{} to {}", start(*from), if is_growing { "now".into() } else { time(*until) })
+        });
+        let limit = copy.limit_bytes.map_or_else(|| "-".into(), |it| size(it.unsigned_abs()));
         let (snapshots, size) = (copy.snapshots.to_string(), size(copy.bytes.unsigned_abs()));
         let first = windows.next().unwrap_or_else(|| "nothing yet".into());
-        rows.push([copy.name.clone(), place.clone(), snapshots, size, first]);
-        rows.extend(windows.map(|window| ["", "", "", "", &window].map(str::to_owned)));
+        rows.push([copy.name.clone(), place.clone(), snapshots, size, limit, first]);
+        rows.extend(windows.map(|window| ["", "", "", "", "", &window].map(str::to_owned)));
         let problem = match (copy.reason.as_str(), copy.message.as_str()) {
             ("", "") => None,
             ("", message) => Some(message.to_owned()),
             (reason, message) => Some(format!("{reason}: {message}")),
         };
-        let short = copy.shortened.then(|| "the window was shortened to free disk space".into());
         let note = |text: String| format!("{} on {place}: {text}\n", copy.name);
-        notes.extend(problem.into_iter().chain(short).map(note));
+        notes.extend(problem.into_iter().chain(shortage(copy)).map(note));
     }
     format!("\n{}{}", table(&rows), notes.concat())
+}
+
+/// Why a copy has less than its window or its cap, and what would give it more.
+fn shortage(copy: &Recording) -> Option<String> {
+    let cap = copy.cap_bytes.filter(|cap| copy.limit_bytes.is_some_and(|limit| limit < *cap));
+    let disk =
+        cap.map(|cap| format!("its disk is too full for its cap of {}", size(cap.unsigned_abs())));
+    let short = "the window was shortened to stay within the limit";
+    Some(match (copy.shortened, disk) {
+        (false, disk) => disk?,
+        (true, Some(disk)) => format!("{short}; {disk}, so free space there"),
+        (true, None) if copy.node.is_empty() => {
+            "the window was shortened, because it had too many objects".into()
+        }
+        (true, None) => format!("{short}; to keep more, raise spec.continuous.sizeLimit"),
+    })
 }
 
 #[cfg(test)]
@@ -302,6 +322,28 @@ mod tests {
             progress_of(json!({"succeeded": false, "reason": "NoRoom", "run": run})),
             Operation::Pending(_)
         ));
+    }
+
+    #[test]
+    fn a_copy_shows_its_use_its_limit_and_the_window_that_results() {
+        let window = |from: &str, until: &str| json!({"from": from, "until": until, "firstRevision": 1, "lastRevision": 2});
+        let copy: Recording = serde_json::from_value(json!({
+            "name": "default", "node": "cp1", "path": "/b", "time": "2026-01-01T00:00:00Z",
+            "snapshots": 2, "bytes": 300 << 20, "limitBytes": 500 << 20, "capBytes": 900 << 20,
+            "shortened": true,
+            "windows": [
+                window("2026-01-01T05:00:00Z", "2026-01-01T06:00:00Z"),
+                window("2025-12-31T22:00:00Z", "2025-12-31T23:59:00Z"),
+            ],
+        }))
+        .unwrap();
+        let expected = "
+NAME     WHERE  SNAPSHOTS  SIZE     LIMIT    RESTORABLE
+default  cp1    2          300 MiB  500 MiB  2026-01-01T05:00:00+00:00 to 2026-01-01T06:00:00+00:00
+                                             2025-12-31T22:00:00+00:00 to now
+default on cp1: the window was shortened to stay within the limit; its disk is too full for its cap of 900 MiB, so free space there
+";
+        assert_eq!(restorable(&[&copy], NOW, &TimeZone::UTC), expected);
     }
 
     #[test]

@@ -1,17 +1,18 @@
 //! Continuous backups, the past, and undelete.
 
 mod restore;
+mod small_disk;
 mod undelete;
+
+use std::io::Read as _;
 
 use serde_json::json;
 
 use crate::support::Fixture;
+use crate::support::backups::{KEY_FILE, RECIPIENT};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, status};
 
-/// The private key of [`RECIPIENT`].
-const KEY_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../fixtures/format-3/test-key.txt");
-const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
 const OTHER_RECIPIENT: &str = "age19kstqhxe096ypl8tdsf44xjw03hzp6tl6x7wlq8cfkc3aa50mf7s3h7jr9";
 
 /// Returns the error of the API server, if it rejects that.
@@ -41,6 +42,22 @@ fn encrypt(fixture: &Fixture) {
         path.ends_with(".db.zst.age")
     });
     until_recorded(fixture, "default", 1);
+}
+
+/// Bytes that cannot be compressed.
+fn noise(length: usize) -> Vec<u8> {
+    let mut bytes = vec![0; length];
+    std::fs::File::open("/dev/urandom").unwrap().read_exact(&mut bytes).unwrap();
+    bytes
+}
+
+/// Writes so much that a new snapshot is due.
+fn write_a_snapshots_worth(fixture: &Fixture) {
+    fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
+        for _ in 0..90 {
+            etcd.put("ballast", noise(1_000_000), LIMIT).await.unwrap();
+        }
+    });
 }
 
 /// Waits until this many copies of a continuous backup can restore the present.

@@ -9,14 +9,16 @@ use etcd_operator_bed::layout::HOST_IP;
 use etcd_operator_bed::stores::{BUCKET, Server};
 use serde_json::json;
 
-use super::{KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded};
-use crate::support::backups::{bucket, create_marker};
+use super::{
+    KEY_FILE, RECIPIENT, encrypt, set_encryption, until_recorded, write_a_snapshots_worth,
+};
+use crate::support::backups::{before_restore, bucket, create_marker};
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, kubectl, object, status};
 use crate::support::on_node::{recover, until_keeper_reports};
 use crate::support::{Fixture, space};
 
-fn markers(fixture: &Fixture) -> Vec<String> {
+pub(super) fn markers(fixture: &Fixture) -> Vec<String> {
     let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
     names.lines().filter_map(|it| Some(it.strip_prefix("configmap/marker-")?.to_owned())).collect()
 }
@@ -30,7 +32,7 @@ fn record_into(fixture: &Fixture, server: &Server) {
     until_recorded(fixture, "far", 1);
 }
 
-fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str]) {
+pub(super) fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str]) {
     fixture.plugin(
         &[&["restore", backup, "--to", to, "--may-lose-writes"], flags].concat(),
         0,
@@ -66,20 +68,9 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
     assert_eq!(set_encryption(&fixture, &json!({"identitySecret": "etcd-backup"})), None);
     fixture.plugin(&["backups"], 0, &["RESTORABLE", " to now"]);
 
-    // So much is written that new snapshots are due.
     let first =
         ["default", "far"].map(|name| status(&fixture, "etcdbackup", name)["etcdRevision"].clone());
-    fixture.call_etcd(&fixture.endpoints()[0], async |etcd| {
-        let mut state = 1_u64;
-        let mut random = || {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 56) as u8
-        };
-        for _ in 0..90 {
-            let value = Vec::from_iter(std::iter::repeat_with(&mut random).take(1_000_000));
-            etcd.put("ballast", value, Duration::from_secs(30)).await.unwrap();
-        }
-    });
+    write_a_snapshots_worth(&fixture);
     for (name, first) in ["default", "far"].into_iter().zip(first) {
         let current = || status(&fixture, "etcdbackup", name);
         fixture.until("a second snapshot", LIMIT, || current()["etcdRevision"] != first);
@@ -127,6 +118,8 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
         !automatic.is_empty() && automatic.iter().all(|it| it.contains(".age")),
         "{automatic:?}"
     );
+    let newest = automatic.iter().rfind(|it| it.ends_with(".db.zst.age")).unwrap();
+    assert!(before_restore(&fixture, node).unwrap().ends_with(newest), "{automatic:?}");
     assert_eq!(markers(&fixture), ["1", "2"]);
 
     kubectl(&fixture, &["delete", "etcdbackups", "--all", "-n", NAMESPACE]);

@@ -186,13 +186,15 @@ pub(super) fn no_backup() -> Notice {
     }
 }
 
-/// Reports an EtcdBackup with a copy that is not being recorded, or whose last run was not fully
+/// Reports an EtcdBackup with a copy that is not being recorded or pruned, or whose last run was not fully
 /// successful.
 pub(super) fn failed_backup(backup: &EtcdBackup) -> Option<Notice> {
     let status = backup.status.as_ref()?;
-    let stopped = status.recordings.iter().find(|it| !it.reason.is_empty() && !backup.spec.suspend);
+    let copies = status.recordings.iter().filter(|it| !it.is_former() && !backup.spec.suspend);
+    let mut reasons =
+        copies.flat_map(|it| [(&it.reason, &it.message), (&it.prune_reason, &it.message)]);
     let (reason, message) =
-        stopped.map_or((&status.reason, &status.message), |it| (&it.reason, &it.message));
+        reasons.find(|(reason, _)| !reason.is_empty()).unwrap_or((&status.reason, &status.message));
     let is_good = reason.is_empty() || *reason == BackupReason::Verified.to_string();
     (!is_good).then(|| Notice {
         subject: format!("EtcdBackup {}", backup.name_any()),
