@@ -125,9 +125,9 @@ impl Nodes {
             content.peak = content.bytes;
             (content.disk.replace((nodes.total, others)).unwrap().1, content.bytes)
         };
-        let stored = self.disks[0].content().bytes;
+        let (stored, percent) = (self.disks[0].content().bytes, *self.random.pick(&[86, 92, 99]));
         let (others, before) =
-            set(self, self.total / 100 * self.random.pick(&[86, 92, 99]) - stored);
+            set(self, self.total / 100 * percent - stored);
         clock::sleep(time).await;
         let peak = self.disks[0].content().peak;
         assert!(peak <= before, "it grew from {before} to {peak} bytes");
