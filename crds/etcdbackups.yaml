@@ -174,11 +174,21 @@ spec:
                   Snapshots are taken and deleted as the window requires.
                 nullable: true
                 properties:
+                  sizeLimit:
+                    description: |-
+                      Most disk space that the copy on each node may use, in bytes or as a quantity such as `5Gi`;
+                      at least 16Mi. Defaults to a tenth of the node's file system. A copy uses less while the
+                      disk is nearly full. Not allowed in an object store.
+                    nullable: true
+                    x-kubernetes-int-or-string: true
+                    x-kubernetes-validations:
+                    - message: 'spec.continuous.sizeLimit: must be a quantity from 16Mi to 1Pi, such as 5Gi'
+                      rule: 'type(self) == int ? self >= 16777216 : self.size() <= 32 && isQuantity(self) && !quantity(self).isLessThan(quantity(''16Mi'')) && !quantity(self).isGreaterThan(quantity(''1Pi''))'
                   windowInSecond:
                     default: 86400
                     description: |-
                       How far back every moment stays restorable, in seconds, from 600 to 2678400 (31 days).
-                      Defaults to 86400. On nodes the window is shorter while disk space is low.
+                      Defaults to 86400. On nodes the window is shorter if it does not fit into `sizeLimit`.
                     format: int64
                     type: integer
                     x-kubernetes-validations:
@@ -369,6 +379,8 @@ spec:
               rule: '!has(self.continuous) || !has(self.backupPolicy) || !(has(self.backupPolicy.schedule) || has(self.backupPolicy.backupIntervalInSecond) || has(self.backupPolicy.maxBackups) || has(self.backupPolicy.maxAgeInSecond))'
             - message: 'spec.continuous: cannot be added or removed, because the other retention would delete the existing backups; create another EtcdBackup'
               rule: has(self.continuous) == has(oldSelf.continuous)
+            - message: 'spec.continuous.sizeLimit: allowed only when spec.storageType is Node; in an object store, lower windowInSecond instead'
+              rule: '!has(self.continuous) || !has(self.continuous.sizeLimit) || self.storageType == ''Node'''
           status:
             description: Observed state of the backups.
             nullable: true
@@ -546,8 +558,18 @@ spec:
                       description: Size of the snapshots and of the changes in bytes.
                       format: int64
                       type: integer
+                    capBytes:
+                      description: 'Most bytes that a copy on a node may ever use: `sizeLimit`, or a tenth of the file system.'
+                      format: int64
+                      nullable: true
+                      type: integer
+                    limitBytes:
+                      description: Bytes that it may use now. That is less than `capBytes` while the disk is nearly full.
+                      format: int64
+                      nullable: true
+                      type: integer
                     message:
-                      description: Human-readable explanation of that failure, or of a failure to merge or delete old changes.
+                      description: Human-readable explanation of those failures, or of a failure to list or merge the changes.
                       type: string
                     name:
                       description: Name of the EtcdBackup.
@@ -560,6 +582,9 @@ spec:
                       type: string
                     path:
                       description: Directory of the copy on the node, or its URL in an object store.
+                      type: string
+                    pruneReason:
+                      description: Machine-readable reason why old changes cannot be deleted, in CamelCase.
                       type: string
                     reason:
                       description: Machine-readable reason why changes are not being stored, in CamelCase.

@@ -248,6 +248,27 @@ spec:
                 format: uint32
                 minimum: 0.0
                 type: integer
+              formerRecordings:
+                description: The continuous backups that other nodes record.
+                items:
+                  description: Request to report the copy of a continuous backup that a node no longer records, if it has one.
+                  properties:
+                    clusterUID:
+                      description: The `metadata.uid` of the EtcdCluster.
+                      type: string
+                    expiredRevision:
+                      default: 0
+                      description: The revisions up to this one have left the window. A copy without later ones is deleted.
+                      format: int64
+                      type: integer
+                    name:
+                      description: Name of the EtcdBackup.
+                      type: string
+                  required:
+                  - clusterUID
+                  - name
+                  type: object
+                type: array
               generation:
                 default: 0
                 description: |-
@@ -366,9 +387,21 @@ spec:
                     clusterUID:
                       description: The `metadata.uid` of the EtcdCluster.
                       type: string
+                    evictionPercent:
+                      description: |-
+                        Percentage of its ephemeral storage that the Node does not count as allocatable, which
+                        includes the kubelet's eviction threshold. Set only if it exceeds the default threshold.
+                      format: int64
+                      nullable: true
+                      type: integer
                     name:
                       description: Name of the EtcdBackup.
                       type: string
+                    sizeLimit:
+                      description: Most disk space that the copy may use, in bytes. Defaults to a tenth of the file system.
+                      format: int64
+                      nullable: true
+                      type: integer
                     windowSeconds:
                       description: How far back every moment stays restorable, in seconds.
                       format: int64
@@ -1537,7 +1570,9 @@ spec:
                 - image
                 type: object
               recordings:
-                description: State of the continuous backups requested in `spec.recordings`.
+                description: |-
+                  State of the continuous backups requested in `spec.recordings`, and of the copies that the
+                  node has of those in `spec.formerRecordings`.
                 items:
                   description: |-
                     State of one copy of a continuous backup. While nothing but its end and its size change, it is
@@ -1548,8 +1583,18 @@ spec:
                       description: Size of the snapshots and of the changes in bytes.
                       format: int64
                       type: integer
+                    capBytes:
+                      description: 'Most bytes that a copy on a node may ever use: `sizeLimit`, or a tenth of the file system.'
+                      format: int64
+                      nullable: true
+                      type: integer
+                    limitBytes:
+                      description: Bytes that it may use now. That is less than `capBytes` while the disk is nearly full.
+                      format: int64
+                      nullable: true
+                      type: integer
                     message:
-                      description: Human-readable explanation of that failure, or of a failure to merge or delete old changes.
+                      description: Human-readable explanation of those failures, or of a failure to list or merge the changes.
                       type: string
                     name:
                       description: Name of the EtcdBackup.
@@ -1562,6 +1607,9 @@ spec:
                       type: string
                     path:
                       description: Directory of the copy on the node, or its URL in an object store.
+                      type: string
+                    pruneReason:
+                      description: Machine-readable reason why old changes cannot be deleted, in CamelCase.
                       type: string
                     reason:
                       description: Machine-readable reason why changes are not being stored, in CamelCase.

@@ -253,7 +253,7 @@ impl Store {
         self.put(&name.manifest(), manifest.to_json()?).await
     }
 
-    /// The names and the sizes of the objects in a directory of the store, from the first whose own
+    /// The names and the sizes of the objects in a directory of the store, from the first whose
     /// name sorts after `offset`. A store may ignore that.
     pub(crate) fn objects_in(
         &self,
@@ -264,7 +264,7 @@ impl Store {
             (self.path(dir), dir.to_owned(), format!("cannot list {}", self.display_name(dir)));
         let objects = match offset {
             "" => self.objects.list(Some(&path)),
-            _ => self.objects.list_with_offset(Some(&path), &path.clone().join(offset)),
+            _ => self.objects.list_with_offset(Some(&path), &self.path(offset)),
         };
         let named = move |it: ObjectMeta| {
             let parts = Vec::from_iter(it.location.prefix_match(&path)?);
@@ -309,12 +309,19 @@ impl Store {
 
     /// Removes the files that a process was writing in a subdirectory when it died, as far as
     /// possible.
-    pub(crate) fn remove_staged(&self, subdirectory: &str, age: std::time::Duration) {
+    pub(crate) fn remove_staged(
+        &self,
+        subdirectory: &str,
+        age: std::time::Duration,
+        is_own: fn(&str) -> bool,
+    ) {
         let entries = self.dir.iter().flat_map(|dir| std::fs::read_dir(dir.join(subdirectory)));
         for entry in entries.flatten().flatten() {
             let is_old =
                 || entry.metadata().ok()?.modified().ok()?.elapsed().ok().filter(|it| *it > age);
-            if entry.file_name().as_encoded_bytes().contains(&b'#') && is_old().is_some() {
+            let name = entry.file_name();
+            let object = name.to_str().and_then(|name| name.split_once('#'));
+            if object.is_some_and(|(object, _)| is_own(object)) && is_old().is_some() {
                 let _ = std::fs::remove_file(entry.path());
             }
         }

@@ -6,6 +6,7 @@ use etcd_operator_api::backup::Recording;
 use etcd_operator_backup::history::{Cap, Catalog, Segment};
 use etcd_operator_backup::{Identities, Store};
 use etcd_operator_types::Timestamp;
+use object_store::path::Path;
 
 use crate::checks::{assert_current, assert_listed_moments, reaches_back_to, resident_mib};
 use crate::clock::{self, DAY, HOUR, MINUTE, Ms, SECOND};
@@ -192,6 +193,48 @@ fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
         bucket.calm(HOUR).await;
         assert_eq!(bucket.report().prune_reason, "");
         assert!(bucket.memory.content().objects.len() < 60_000);
+    });
+}
+
+#[test]
+fn without_writes_and_deletions_the_standby_still_lists_only_the_newest_segments() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
+        bucket.memory.content().refuses_deletions = true;
+        bucket.calm(6 * HOUR).await;
+        let counts = bucket.calm(HOUR).await;
+        assert!(counts.lists < 200 && counts.writes < 470, "{counts:?}");
+    });
+}
+
+#[test]
+fn the_standby_fills_a_hole_that_the_other_recorder_has_left() {
+    simulate(async |random| {
+        let bucket = Bucket::start(Load::Busy, Identities::default(), random).await;
+        for _ in 0..20 {
+            let lost = bucket.etcd.revision_at(clock::elapsed()) + 1;
+            let has_it = |it: &Path| {
+                Segment::parse(it.as_ref())
+                    .is_some_and(|it| (it.after + 1..=it.last).contains(&lost))
+            };
+            bucket.memory.content().loses = Some(lost);
+            clock::sleep(MINUTE + 13 * SECOND).await;
+            assert!(bucket.memory.content().objects.keys().any(has_it), "{lost}");
+        }
+        assert_eq!(Catalog::of(&bucket.store()).await.unwrap().windows().len(), 1);
+    });
+}
+
+#[test]
+fn a_damaged_segment_is_not_downloaded_again_and_again() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
+        clock::sleep(50 * MINUTE).await;
+        let newest = bucket.memory.content().objects.keys().next_back().unwrap().clone();
+        bucket.memory.content().insert(newest, "damaged".into());
+        clock::sleep(30 * MINUTE).await;
+        let counts = bucket.record(30 * MINUTE, 10 * SECOND).await;
+        assert!(counts.reads < 20, "{counts:?}");
     });
 }
 

@@ -90,3 +90,23 @@ fn a_copy_that_exceeds_its_cap_shrinks_and_goes_on() {
         assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
     });
 }
+
+#[test]
+fn an_image_pull_that_fills_the_disk_gradually_costs_only_what_is_recorded_meanwhile() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(4 * HOUR).await;
+        let before = owner.report().snapshots;
+        for _ in 0..60 {
+            disk.content().disk.as_mut().unwrap().1 += SMALL / 200;
+            clock::sleep(5 * SECOND).await;
+            assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
+        }
+        assert!(
+            before >= 3 && owner.report().snapshots >= before - 1,
+            "{before}: {:?}",
+            owner.report()
+        );
+    });
+}

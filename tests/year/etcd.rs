@@ -31,6 +31,8 @@ const BURST_EVERY: Ms = 7 * HOUR;
 /// In real bytes, which are a thousand times those here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
+    /// An application's etcd that nobody writes to.
+    Silent,
     /// 600 MB of changes a day.
     Idle,
     /// 17 GB a day.
@@ -43,6 +45,7 @@ impl Load {
     /// The usual time between two writes, that in a burst, and the length of a burst.
     fn pace(self) -> (Ms, Ms, Ms) {
         match self {
+            Self::Silent => (Ms::MAX, 1, 0),
             Self::Idle => (MINUTE, 1, 0),
             Self::Busy => (2 * SECOND, 1, 0),
             Self::Bursty => (MINUTE, 400, 20 * MINUTE),

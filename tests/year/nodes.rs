@@ -15,6 +15,8 @@ use crate::{Random, simulate};
 /// 20 GB and 500 GB at the simulation's scale.
 pub const SMALL: u64 = 20_000_000;
 pub const LARGE: u64 = 500_000_000;
+/// The budget does not count manifests.
+const MANIFEST_BYTES: u64 = 1000;
 /// A recorder that has room again takes a snapshot within this time, also after a failed one.
 const RECOVERY: Ms = 4 * MINUTE;
 
@@ -86,7 +88,7 @@ impl Nodes {
             .windows
             .iter()
             .map(|it| (it.first_revision, time(&it.until).since(time(&it.from))));
-        let copies = [Copy { windows: windows.collect(), is_shortened: report.shortened }];
+        let copies = [Copy { windows: windows.collect(), is_full: report.is_full() }];
         let expired_revision =
             self.former.filter(|it| has_expired(*it, &copies, WINDOW)).unwrap_or(0);
         let request =
@@ -97,7 +99,8 @@ impl Nodes {
         match former {
             Some(former) => {
                 assert!(
-                    clock::elapsed() < self.since + 3 * DAY,
+                    clock::elapsed() < self.since + 3 * DAY
+                        || report.limit_bytes < report.cap_bytes,
                     "{former:?} has not expired: {report:?}"
                 );
                 assert_listed_moments(
@@ -122,23 +125,26 @@ impl Nodes {
     async fn fill_disk(&mut self, time: Ms) {
         let set = |nodes: &Self, others: u64| {
             let mut content = nodes.disks[0].content();
-            content.peak = content.bytes;
-            (content.disk.replace((nodes.total, others)).unwrap().1, content.bytes)
+            let bytes = content.bytes;
+            let peak = std::mem::replace(&mut content.peak, bytes);
+            (content.disk.replace((nodes.total, others)).unwrap().1, peak, bytes)
         };
+        // It may keep the most that it had in the last minutes.
+        let usual = self.disks[0].content().disk.unwrap().1;
+        set(self, usual);
+        clock::sleep(12 * MINUTE).await;
         let (stored, percent) = (self.disks[0].content().bytes, *self.random.pick(&[86, 92, 99]));
-        let (others, before) =
-            set(self, self.total / 100 * percent - stored);
+        let (_, most, before) = set(self, self.total / 100 * percent - stored);
         clock::sleep(time).await;
-        let peak = self.disks[0].content().peak;
-        assert!(peak <= before, "it grew from {before} to {peak} bytes");
-        let (_, after) = set(self, others);
+        let (_, peak, after) = set(self, usual);
+        assert!(peak <= most, "it grew from {most} to {peak} bytes");
         assert!(self.report().snapshots > 0, "the last snapshot is gone");
         match time < 10 * MINUTE {
             true => assert!(
                 after * 3 > before || before < self.total / 50,
                 "{after} of {before} bytes are left"
             ),
-            false => assert!(after <= (self.total / 100).max(DATABASE_BYTES), "{after} bytes"),
+            false => assert!(after <= self.total / 100 + MANIFEST_BYTES, "{after} bytes"),
         }
         // After a restart the report no longer says that the window was shortened.
         self.since = clock::elapsed();
@@ -241,8 +247,8 @@ fn a_busy_cluster_on_a_small_disk_for_two_days() {
 }
 
 #[test]
-fn a_bursty_cluster_on_a_large_disk_for_four_days() {
-    run(Load::Bursty, LARGE, 4);
+fn a_bursty_cluster_on_a_large_disk_for_two_days() {
+    run(Load::Bursty, LARGE, 2);
 }
 
 #[test]

@@ -31,6 +31,8 @@ pub struct Content {
     pub disk: Option<(u64, u64)>,
     pub refuses_deletions: bool,
     pub is_away: bool,
+    /// The next segment with this revision is acknowledged, and not stored.
+    pub loses: Option<i64>,
     /// How long a write takes.
     pub latency: Ms,
     /// The highest revision in a segment.
@@ -108,13 +110,17 @@ impl ObjectStore for Memory {
             clock::sleep(latency).await;
         }
         let (mut content, bytes) = (self.request(|it| &mut it.writes)?, Bytes::from(payload));
+        let stored = PutResult { e_tag: None, version: None, extensions: Default::default() };
         if let Some(segment) = Segment::parse(path.as_ref()) {
+            if content.loses.take_if(|it| segment.after < *it && *it <= segment.last).is_some() {
+                return Ok(stored);
+            }
             content.newest = content.newest.max(segment.last);
             content.counts.segment_bytes += bytes.len() as u64;
         }
         content.counts.snapshots += u64::from(path.extension() == Some("json"));
         content.insert(path.clone(), bytes);
-        Ok(PutResult { e_tag: None, version: None, extensions: Default::default() })
+        Ok(stored)
     }
 
     async fn get_opts(&self, path: &Path, _: GetOptions) -> Result<GetResult> {

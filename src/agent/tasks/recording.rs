@@ -68,6 +68,8 @@ impl Recorders {
         let mut reports = Vec::new();
         for config in wanted {
             let name = config.request.backup.clone();
+            // An administrator may remove the directory to free space.
+            files::make_dir(&context.paths().backups().join(&name), 0o700)?;
             let running = match self.0.remove(&name) {
                 Some(running) => running,
                 None => start(context, config)?,
@@ -122,7 +124,6 @@ fn threshold(reserve: u64, of_node: Option<i64>) -> u64 {
 
 fn start(context: &MemberContext, config: Config) -> Result<Running, Problem> {
     let dir = context.paths().backups().join(&config.request.backup);
-    files::make_dir(&dir, 0o700)?;
     let store = Store::directory(&dir).map_err(|error| Problem::node_files(error.to_string()))?;
     let budget = Budget::new(config.cap, DiskReserve::new(dir, config.threshold));
     let state = Arc::new(State::new(Some(budget)));

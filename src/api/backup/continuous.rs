@@ -147,6 +147,12 @@ impl Recording {
         self.reason == Self::MOVED
     }
 
+    /// Whether it records, and has as much history as its cap allows.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.shortened && self.reason.is_empty() && self.limit_bytes == self.cap_bytes
+    }
+
     /// Whether its recorder has stopped reporting.
     #[must_use]
     pub fn is_silent(&self, now: Timestamp) -> bool {

@@ -3,6 +3,7 @@
 //! A copy may use its cap, but at most half of what the disk can spare. The disk cannot spare the
 //! kubelet's eviction threshold, nor twice the database, which a defragmentation or a restore needs.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use crate::space::{Disk, DiskReserve, FileSystem, SpaceError};
 
 /// An image pull, a restore or an undelete needs space for less than this time.
 const BRIEF: Duration = Duration::from_secs(600);
+const MINUTE: Duration = Duration::from_secs(60);
 /// Changes are worth a new snapshot once they are as large as that, and have this size.
 const LEAST_CHANGE: u64 = 64 << 20;
 /// Giving up less than one part in so many of a disk helps nobody.
@@ -46,15 +48,19 @@ pub(super) struct Usage {
     pub(super) writing: u64,
     /// The expected size of the next snapshot.
     pub(super) snapshot: u64,
+    /// The newest stored snapshot, which stays until there is another.
+    pub(super) newest: u64,
     /// etcd's database.
     pub(super) database: u64,
 }
 
-/// Remembers what a copy had when something else began to fill its disk.
-#[derive(Clone, Copy, Debug, Default)]
+/// What a copy may keep while something else fills its disk.
+#[derive(Clone, Debug, Default)]
 pub(super) struct Shortage {
-    last_limit: Option<u64>,
-    held: Option<(u64, Instant)>,
+    /// The most that it rightly had in each of the last minutes, and when that minute began.
+    recent: VecDeque<(Instant, u64)>,
+    /// What it keeps for as long as it has no room to record.
+    negligible: Option<u64>,
 }
 
 /// What a copy may do at one moment. All numbers are bytes.
@@ -80,7 +86,7 @@ impl Budget {
     }
 
     pub(super) fn room(&self, disk: Disk, usage: Usage, shortage: &mut Shortage) -> Room {
-        let Usage { stored, writing, snapshot, database } = usage;
+        let Usage { stored, writing, snapshot, database, .. } = usage;
         let cap = match self.cap {
             Cap::Tenth => disk.total / 10,
             Cap::Bytes(bytes) => bytes,
@@ -97,22 +103,38 @@ impl Budget {
             missing: (2 * usage.needed() + kept_free).saturating_sub(available),
             usage,
         };
-        let before = shortage.last_limit.replace(limit).unwrap_or(cap).saturating_sub(snapshot);
-        let begins = (stored.min(before), Instant::now());
-        shortage.held = (stored > room.history).then(|| shortage.held.unwrap_or(begins));
-        room.history = room.history.max(match shortage.held {
-            Some((bytes, since)) if since.elapsed() < BRIEF => bytes,
-            Some((bytes, _)) if !room.can_record() => bytes.min(disk.total / NEGLIGIBLE),
-            _ => 0,
-        });
+        let most = cap.saturating_sub(snapshot.max(writing));
+        room.history = room.history.max(shortage.keeps(&room, disk).min(most));
         room
     }
 }
 
+impl Shortage {
+    fn keeps(&mut self, room: &Room, disk: Disk) -> u64 {
+        // A recorder that has just started cannot know since when its room has been so small.
+        let had =
+            room.usage.stored.min(if self.recent.is_empty() { u64::MAX } else { room.history });
+        match self.recent.back_mut().filter(|(began, _)| began.elapsed() < MINUTE) {
+            Some((_, most)) => *most = had.max(*most),
+            None => self.recent.push_back((Instant::now(), had)),
+        }
+        self.recent.retain(|(began, _)| began.elapsed() < BRIEF + MINUTE);
+        let recently = self.recent.iter().map(|(_, most)| *most).max().unwrap_or(0);
+        let negligible = self.negligible.unwrap_or(recently.min(disk.total / NEGLIGIBLE));
+        self.negligible = (!room.can_record()).then_some(negligible);
+        recently.max(self.negligible.unwrap_or(0))
+    }
+}
+
 impl Usage {
-    /// Two snapshots, and as much for the changes between them.
+    /// A snapshot and the one that replaces it.
+    fn two_snapshots(self) -> u64 {
+        self.newest.max(self.snapshot) + self.snapshot
+    }
+
+    /// Those, and a snapshot's worth of changes between them.
     fn needed(self) -> u64 {
-        3 * self.snapshot
+        self.two_snapshots() + self.snapshot
     }
 }
 
@@ -124,7 +146,7 @@ impl Room {
     }
 
     fn for_changes(&self) -> u64 {
-        self.limit.saturating_sub(2 * self.usage.snapshot)
+        self.limit.saturating_sub(self.usage.two_snapshots())
     }
 
     /// Whether one snapshot can follow another, with enough changes between them to be worth it.
@@ -194,8 +216,13 @@ mod tests {
     /// A disk of 20 GB, of which others use so many MB, with a database of 500 MB.
     fn room(others: u64, stored: u64, shortage: &mut Shortage) -> Room {
         let disk = Disk { free: (20_000 - others - stored) * MB, total: 20_000 * MB };
-        let usage =
-            Usage { stored: stored * MB, writing: 0, snapshot: 100 * MB, database: 500 * MB };
+        let usage = Usage {
+            stored: stored * MB,
+            writing: 0,
+            newest: 100 * MB,
+            snapshot: 100 * MB,
+            database: 500 * MB,
+        };
         Budget::new(Cap::Tenth, DiskReserve::new("/".into(), 15)).room(disk, usage, shortage)
     }
 
@@ -207,17 +234,29 @@ mod tests {
         assert_eq!(limit(16_500, 0), 0);
     }
 
-    #[test]
-    fn a_copy_keeps_its_size_for_a_brief_shortage_and_does_not_grow() {
+    #[tokio::test(start_paused = true)]
+    async fn a_copy_keeps_its_size_for_a_brief_shortage_and_does_not_grow() {
         let shortage = &mut Shortage::default();
         assert!(room(5000, 1500, shortage).fits_segment(MB));
-        assert_eq!(room(17_000, 1500, shortage).history, 1500 * MB);
-        assert_eq!(room(17_000, 1200, shortage).history, 1500 * MB, "what it frees, it may use");
+        tokio::time::advance(MINUTE).await;
+        assert_eq!(room(13_000, 1500, shortage).history, 1500 * MB);
+        assert_eq!(room(13_000, 1200, shortage).history, 1500 * MB, "what it frees, it may use");
+        assert_eq!(room(17_000, 1200, shortage).history, 1500 * MB);
         assert!(!room(17_000, 1200, shortage).fits_snapshot());
         assert!(!room(18_500, 1200, shortage).is_writable(0));
-        shortage.held = shortage.held.and_then(|(bytes, at)| Some((bytes, at.checked_sub(BRIEF)?)));
+        tokio::time::advance(BRIEF + MINUTE).await;
         assert_eq!(room(17_000, 1200, shortage).history, 200 * MB);
         assert_eq!(room(15_000, 1200, shortage).history, 400 * MB);
+    }
+
+    #[test]
+    fn a_large_snapshot_of_a_database_that_has_shrunk_has_a_remedy() {
+        let usage =
+            Usage { stored: 900 << 20, newest: 900 << 20, snapshot: 200 << 20, ..Usage::default() };
+        let budget = Budget::new(Cap::Bytes(1 << 30), DiskReserve::new("/".into(), 15));
+        let room =
+            budget.room(Disk { free: 1 << 40, total: 1 << 40 }, usage, &mut Shortage::default());
+        assert!(room.refusal().to_string().ends_with("sizeLimit to 1300Mi or more"));
     }
 
     #[test]

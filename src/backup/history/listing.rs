@@ -78,14 +78,19 @@ impl Catalog {
     }
 }
 
-/// Visits the segments of a tag that start after this revision or a later one.
+/// Where the segments of a tag begin that start after this revision or a later one.
+pub(super) fn offset(tag: &str, after: i64) -> String {
+    format!("{DIRECTORY}/{tag}-{after:012}")
+}
+
+/// Visits the segments of a tag whose names sort after `offset`; in a bucket, in that order.
 pub(super) async fn visit_from(
     store: &Store,
     tag: &str,
-    after: i64,
+    offset: &str,
     mut visit: impl FnMut(Segment),
 ) -> Result<(), Error> {
-    let mut objects = store.objects_in(DIRECTORY, &format!("{tag}-{after:012}"));
+    let mut objects = store.objects_in(DIRECTORY, offset);
     while let Some((name, _)) = objects.try_next().await? {
         match Segment::parse(&name) {
             Some(segment) if segment.tag == tag => visit(segment),

@@ -41,35 +41,47 @@ impl Recorder<'_> {
         };
         let all = self.state.with_copy(|copy| {
             let readable = copy.catalog.segments_of(tag).filter(|it| copy.can_read(it));
-            merges(&copy.catalog, tag, readable, &rule, (self.clock)())
+            let mut all = merges(&copy.catalog, tag, readable, &rule, (self.clock)());
+            copy.unmergeable.retain(|failed| all.iter().any(|(merged, _)| merged == failed));
+            all.retain(|(merged, _)| !copy.unmergeable.contains(merged));
+            all
         });
         let mut result = Ok(());
         for (merged, parts) in all {
             if self.state.refuses_deletions() {
                 break;
             }
-            match self.merge_one(merged, parts).await {
+            match self.merge_one(&merged, parts).await {
                 // They were pruned meanwhile.
                 Err(Error::Store { reason: FailureReason::StoreMissing, .. }) | Ok(()) => {}
                 // That segment stays as it is, and the others are still merged.
-                Err(error @ Error::Damaged(_)) => result = Err(error),
+                Err(error @ Error::Damaged(_)) => {
+                    self.state.with_copy(|copy| copy.unmergeable.insert(merged));
+                    result = Err(error);
+                }
                 Err(error) => return Err(error),
             }
         }
         result
     }
 
-    async fn merge_one(&self, merged: Segment, mut parts: Vec<Segment>) -> Result<(), Error> {
+    async fn merge_one(&self, merged: &Segment, mut parts: Vec<Segment>) -> Result<(), Error> {
         // An earlier attempt may have stored it, and failed to remove its parts.
-        if !self.state.with_copy(|copy| copy.catalog.segments.contains_key(&merged)) {
-            let bytes = self.cipher().encrypt_bytes(self.concatenate(&merged, &parts).await?)?;
+        if !self.state.with_copy(|copy| copy.catalog.segments.contains_key(merged)) {
+            let bytes = self.cipher().encrypt_bytes(self.concatenate(merged, &parts).await?)?;
             if !self.state.room()?.fits_briefly(bytes.len() as u64) {
                 return Ok(());
             }
-            self.put(&merged, bytes).await?;
+            self.put(merged, bytes).await?;
         }
-        segment::verify(&merged, self.store.get(&merged.name()).await?, &self.cipher().own)?;
-        parts.retain(|part| *part != merged);
+        let stored = self.store.get(&merged.name()).await?;
+        let verified = segment::verify(merged, stored, &self.cipher().own);
+        if let Err(Error::Damaged(_)) = verified {
+            // A reader would prefer it to its intact parts.
+            self.remove(std::slice::from_ref(merged), None).await;
+        }
+        verified?;
+        parts.retain(|part| part != merged);
         self.remove(&parts, None).await;
         Ok(())
     }

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use super::catalog::Catalog;
-use super::listing::visit_from;
+use super::listing::{offset, visit_from};
 use super::receive::{Open, Pending, next};
 use super::segment::{self, Segment};
 use super::source::{Changes, Source};
@@ -221,10 +221,11 @@ impl Recorder<'_> {
             Vec::from_iter(snapshots.backups_of(tag).map(|it| it.manifest.revision));
         revisions.sort_unstable();
         // The newest snapshot may be ahead of the segments.
-        let (last_snapshot, listed_from) = (revisions.pop(), revisions.pop().unwrap_or(0));
+        let (last_snapshot, listed_from) =
+            (revisions.pop(), offset(tag, revisions.pop().unwrap_or(0)));
         let (mut newest, rank) = (None, |it: &Segment| (it.last, it.last - it.after));
         let visit = |it: Segment| newest = newest.take().into_iter().chain([it]).max_by_key(rank);
-        visit_from(self.store, tag, listed_from, visit).await?;
+        visit_from(self.store, tag, &listed_from, visit).await?;
         let Some(newest) = newest else {
             // The segments before a new snapshot are pruned.
             return Ok(End { revision: last_snapshot.unwrap_or(0), listed_from, ..End::default() });
@@ -233,7 +234,7 @@ impl Recorder<'_> {
             revision: newest.last,
             time: newest.until,
             events: None,
-            listed_from: newest.after,
+            listed_from: newest.name(),
         };
         if !self.state.with_copy(|copy| copy.can_read(&newest)) {
             self.state

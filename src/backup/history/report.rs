@@ -67,12 +67,15 @@ impl Summary {
 pub(super) fn if_news(last: &Recording, next: Recording, now: Timestamp) -> Recording {
     let age = Timestamp::parse(&last.time).filter(|time| *time <= now).map(|it| now.since(it));
     let is_fresh = age.is_some_and(|age| age < Recording::HEARTBEAT);
-    if is_fresh && essence(&next) == essence(last) { last.clone() } else { next }
+    // On a file system that shares its space, such as ZFS, even the cap changes all the time.
+    let limits = last.limit_bytes.zip(next.limit_bytes).zip(next.cap_bytes);
+    let has_moved = limits.is_some_and(|((last, next), cap)| (last - next).abs() > cap / 10);
+    if is_fresh && !has_moved && essence(&next) == essence(last) { last.clone() } else { next }
 }
 
 /// The part of a report whose change is news.
 fn essence(report: &Recording) -> impl PartialEq + use<'_> {
     let starts = Vec::from_iter(report.windows.iter().map(|window| window.first_revision));
     let flags = [report.needs_snapshot, report.shortened, report.message.is_empty()];
-    (starts, report.snapshots, report.cap_bytes, flags, &report.reason, &report.prune_reason)
+    (starts, report.snapshots, flags, &report.reason, &report.prune_reason)
 }

@@ -4,7 +4,7 @@
 
 mod snapshots;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -48,6 +48,8 @@ pub(super) struct Copy {
     pub(super) catalog: Catalog,
     /// The recent encrypted segments that this recorder has written. It cannot read others.
     readable: BTreeMap<Segment, Instant>,
+    /// The merges that have met a damaged segment, and are not tried again.
+    pub(super) unmergeable: BTreeSet<Segment>,
 }
 
 impl Copy {
@@ -129,7 +131,10 @@ impl State {
         let Some((budget, disk)) = self.budget.as_ref().zip(disk) else {
             return Ok(Room::unlimited(usage));
         };
-        let room = budget.room(disk, usage, &mut known.shortage);
+        // Before the first listing, the copy would seem to have had nothing.
+        let mut unlisted = Shortage::default();
+        let shortage = if known.is_listed { &mut known.shortage } else { &mut unlisted };
+        let room = budget.room(disk, usage, shortage);
         Ok(*known.room.insert(room))
     }
 

@@ -26,6 +26,8 @@ const INTERVAL: Duration = Duration::from_secs(60);
 const BUCKET_INTERVAL: Duration = Duration::from_secs(600);
 /// A listing that takes many requests is repeated only after this time for each of them.
 const PER_REQUEST: Duration = Duration::from_secs(10);
+/// A snapshot's file that no process has written to for so long was left by one that died.
+const ABANDONED_AFTER: Duration = Duration::from_secs(600);
 const SHORTEST_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The last whole listing of a bucket.
@@ -92,12 +94,15 @@ impl Recorder<'_> {
         let pruned = self.prune(recorded, 0).await;
         drop(turn);
         self.state.assess(announced, &recorded.tag, self.window, (self.clock)())?;
-        pruned.and(self.merge(&recorded.tag).await)?;
+        let mut result = pruned.and(self.merge(&recorded.tag).await);
         if is_listed {
-            self.store.remove_staged(segment::DIRECTORY, INTERVAL);
-            bundle::prune(self.store, (self.clock)()).await?;
+            self.store.remove_staged(segment::DIRECTORY, INTERVAL, |_| true);
+            if !self.state.is_writing_snapshot() {
+                self.store.remove_staged("", ABANDONED_AFTER, |name| Name::parse(name).is_some());
+            }
+            result = result.and(bundle::prune(self.store, (self.clock)()).await);
         }
-        Ok(())
+        result
     }
 
     /// Updates the catalog in memory. Returns whether the whole store was listed.

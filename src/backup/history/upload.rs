@@ -33,8 +33,8 @@ pub(super) struct End {
     pub(super) time: Timestamp,
     /// Its events, if it was recorded and not just reached.
     pub(super) events: Option<Vec<Event>>,
-    /// The newest segment that is known to be in the store starts after this revision.
-    pub(super) listed_from: i64,
+    /// The segments that may continue it have names that sort after this one.
+    pub(super) listed_from: String,
 }
 
 /// A compressed segment.
@@ -89,20 +89,31 @@ impl Recorder<'_> {
 
     /// Drops the segments that the other recorder has stored, and takes over if that is late.
     async fn check(&self, tag: &str, held: &mut Held, end: &mut End) -> Result<(), Error> {
-        let (own, mut newest) = (held.covering.as_deref().unwrap_or_default(), None);
+        let own = held.covering.as_deref().unwrap_or_default();
+        let first = held.segments.front().map_or(0, |it| it.segment.after);
+        // How far the store reaches from the first of these without a hole, and its newest time.
+        let (mut stored, mut newest) = ((first, Timestamp::EPOCH), (0, Timestamp::EPOCH));
+        let offset = end.listed_from.clone();
         let visit = |it: Segment| {
-            newest = newest.max((!own.contains(&it)).then_some((it.last, it.until, it.after)));
+            if it.after <= stored.0 {
+                stored = stored.max((it.last, it.until));
+                // Nothing that is held depends on this one, so the next check starts after it.
+                if it.last <= first {
+                    end.listed_from = it.name();
+                }
+            }
+            if !own.contains(&it) {
+                newest = newest.max((it.last, it.until));
+            }
         };
-        visit_from(self.store, tag, end.listed_from, visit).await?;
-        let own_end = own.last().map(|it| (it.last, it.until));
-        let (last, until, after) = newest.unwrap_or_default();
-        end.listed_from = end.listed_from.max(after);
-        let is_stored = |it: &mut Encoded| (it.segment.last, it.segment.until) <= (last, until);
+        visit_from(self.store, tag, &offset, visit).await?;
+        let own_end = own.last().map(|it| it.until);
+        let is_stored = |it: &mut Encoded| (it.segment.last, it.segment.until) <= stored;
         while let Some(stored) = held.segments.pop_front_if(is_stored) {
             self.reach(stored.segment, stored.events, end);
         }
         let is_late = match own_end {
-            Some((_, time)) => time.since(until) > RECORDING_DELAY,
+            Some(time) => time.since(newest.1) > RECORDING_DELAY,
             None => held.segments.front().is_some_and(|it| it.closed.elapsed() > RECORDING_DELAY),
         };
         (held.checked, held.covering) = (Instant::now(), is_late.then(Vec::new));
@@ -119,10 +130,9 @@ impl Recorder<'_> {
             let bytes = self.cipher().encrypt_bytes(bytes)?;
             self.make_room(recorded, bytes.len() as u64).await?;
             self.put(&segment, bytes).await?;
-            end.listed_from = segment.after;
             match (self.is_standby)() {
                 true => held.covering.iter_mut().for_each(|own| own.push(segment.clone())),
-                false => held.covering = None,
+                false => (held.covering, end.listed_from) = (None, segment.name()),
             }
             self.reach(segment, events, end);
         }

@@ -48,7 +48,7 @@ pub(super) async fn sync(
             message: message.clone(),
             ..it.clone()
         };
-        Ok(reported.iter().map(stop).collect())
+        Ok(reported.iter().map(|it| if it.is_former() { it.clone() } else { stop(it) }).collect())
     };
     let Some(seconds) = window(backup) else {
         return match backup.spec.continuous {
@@ -165,10 +165,7 @@ fn to_copy(report: &Recording) -> Copy {
     let window = |it: &RestorableWindow| {
         Some((it.first_revision, Timestamp::parse(&it.until)?.since(Timestamp::parse(&it.from)?)))
     };
-    Copy {
-        windows: report.windows.iter().filter_map(window).collect(),
-        is_shortened: report.shortened,
-    }
+    Copy { windows: report.windows.iter().filter_map(window).collect(), is_full: report.is_full() }
 }
 
 /// Does nothing until the cluster's ID and its credentials are known.

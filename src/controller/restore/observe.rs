@@ -58,23 +58,30 @@ pub(super) async fn locations_on_nodes(
     if restore.spec.to.is_some() || !status.recordings.is_empty() {
         let (to, now) = (restore.spec.to.as_deref().unwrap_or_default(), clock::now());
         let moment = Moment::from_api(to).unwrap_or(Moment::Latest);
-        // A former copy ends long ago, whatever its node's clock showed.
-        status.recordings.retain(|copy| moment != Moment::Latest || !copy.is_former());
-        // If no copy has the moment, an agent says which are nearest.
-        status.recordings.sort_by_key(|copy| {
-            let has_it = check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok();
-            Reverse((has_it, copy.times(now).last().map(|(_, until)| *until)))
-        });
-        // If the node with the last moment is down, an older one must not take its place.
-        let end = |copy: &Recording| copy.times(now).last().map(|(_, until)| *until);
-        let last = status.recordings.first().and_then(end);
-        let is_as_good =
-            |it: &Recording| moment != Moment::Latest || end(it).map(|it| it + SAME_END) >= last;
-        let copies = status.recordings.into_iter().filter(is_as_good);
+        let copies = best_first(std::mem::take(&mut status.recordings), moment, now).into_iter();
         return Ok(copies.map(|it| Location { node: NodeName(it.node), path: it.path }).collect());
     }
     let copies = status.newest.into_iter();
     Ok(copies.map(|copy| Location { node: NodeName(copy.node), path: copy.taken.path }).collect())
+}
+
+/// Revisions order the copies that have stopped, because their nodes' clocks may have been wrong.
+fn best_first(mut copies: Vec<Recording>, moment: Moment, now: Timestamp) -> Vec<Recording> {
+    let end = |copy: &Recording| {
+        let revision = copy.windows.last()?.last_revision;
+        Some(if copy.is_current(now) { i64::MAX } else { revision })
+    };
+    // If no copy has the moment, an agent says which are nearest.
+    copies.sort_by_key(|copy| {
+        Reverse((check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok(), end(copy)))
+    });
+    // If the node with the last moment is down, an older one must not take its place.
+    if let Some(best) = copies.first().cloned().filter(|_| moment == Moment::Latest) {
+        let time = |copy: &Recording| copy.times(now).last().map(|(_, until)| *until);
+        let is_near = |(a, b): (Timestamp, Timestamp)| a.since(b).max(b.since(a)) <= SAME_END;
+        copies.retain(|it| end(it) == end(&best) || time(it).zip(time(&best)).is_some_and(is_near));
+    }
+    copies
 }
 
 pub(super) fn is_finished(restore: &EtcdRestore) -> bool {
@@ -201,5 +208,26 @@ mod tests {
         assert_eq!(age(&restore, created - second), Duration::ZERO);
         restore.metadata.creation_timestamp = None;
         assert_eq!(age(&restore, created), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_end_is_restored_from_the_highest_revision_whatever_the_clocks_showed() {
+        let now = Timestamp::from_seconds(100_000);
+        let copy = |node: &str, reason: &str, revision: i64, until: i64| -> Recording {
+            let until = Timestamp::from_seconds(until).to_string();
+            let window = serde_json::json!({"from": until, "until": until, "firstRevision": 1, "lastRevision": revision});
+            let copy = serde_json::json!({"name": "b", "node": node, "path": "/b", "time": now.to_string(), "reason": reason, "windows": [window]});
+            serde_json::from_value(copy).unwrap()
+        };
+        let chosen = |copies: &[&Recording]| {
+            let copies = best_first(copies.iter().copied().cloned().collect(), Moment::Latest, now);
+            Vec::from_iter(copies.into_iter().map(|it| it.node)).join(" ")
+        };
+        let (ahead, recording) =
+            (copy("ahead", "NoRoom", 50, 128_800), copy("recording", "", 40, 99_900));
+        let (former, beside) =
+            (copy("former", Recording::MOVED, 60, 90_000), copy("beside", "NoRoom", 59, 89_995));
+        assert_eq!(chosen(&[&ahead, &recording]), "recording");
+        assert_eq!(chosen(&[&ahead, &beside, &former]), "former beside");
     }
 }

@@ -40,18 +40,18 @@ pub fn recorders(voters: &[Voter], copies: usize) -> Vec<NodeName> {
 pub struct Copy {
     /// The first revision and the length of each time that it can restore.
     pub windows: Vec<(i64, Duration)>,
-    /// Whether it has given up some of its window for lack of space.
-    pub is_shortened: bool,
+    /// Whether its cap has made it give up some of its window.
+    pub is_full: bool,
 }
 
 /// Whether a revision has left the window: a copy has recorded a whole window since, or as much as
 /// it can hold. No clock is asked, because a step of it must not delete anything.
 #[must_use]
 pub fn has_expired(revision: i64, copies: &[Copy], window: Duration) -> bool {
-    copies.iter().any(|Copy { windows, is_shortened }| {
+    copies.iter().any(|Copy { windows, is_full }| {
         let later = Vec::from_iter(windows.iter().filter(|(first, _)| *first >= revision));
-        let is_full = *is_shortened && !later.is_empty() && later.len() == windows.len();
-        is_full || later.iter().map(|(_, length)| *length).sum::<Duration>() >= window
+        let has_no_older = *is_full && !later.is_empty() && later.len() == windows.len();
+        has_no_older || later.iter().map(|(_, length)| *length).sum::<Duration>() >= window
     })
 }
 
@@ -74,10 +74,10 @@ mod tests {
 
     #[test]
     fn a_former_copy_expires_once_another_has_a_whole_window_after_it() {
-        let has_expired = |windows: &[(i64, u64)], is_shortened| {
+        let has_expired = |windows: &[(i64, u64)], is_full| {
             let windows =
                 windows.iter().map(|&(first, it)| (first, Duration::from_secs(it))).collect();
-            has_expired(100, &[Copy { windows, is_shortened }], Duration::from_secs(600))
+            has_expired(100, &[Copy { windows, is_full }], Duration::from_secs(600))
         };
         assert!(has_expired(&[(1, 5), (100, 400), (300, 200)], false));
         assert!(has_expired(&[(120, 60)], true));

@@ -57,7 +57,8 @@ impl Snapshots {
         let expected = expected.max(self.exceeded.map_or(0, scaled));
         // The margin also makes each attempt ask for more than the one that failed.
         let snapshot = expected + expected / 8;
-        Usage { stored: own.bytes(), writing: self.written, snapshot, database: self.database }
+        let (newest, database) = (last.unwrap_or_default().0, self.database);
+        Usage { stored: own.bytes(), writing: self.written, snapshot, newest, database }
     }
 
     pub(super) fn is_writing(&self) -> bool {
@@ -127,6 +128,10 @@ impl State {
     pub fn snapshot_space(&self) -> SnapshotSpace<'_> {
         self.known().snapshots.writers += 1;
         SnapshotSpace(self)
+    }
+
+    pub(in crate::history) fn is_writing_snapshot(&self) -> bool {
+        self.known().snapshots.is_writing()
     }
 
     /// Announces that the store has a new snapshot.
