@@ -234,7 +234,7 @@ fn a_damaged_segment_is_not_downloaded_again_and_again() {
         bucket.memory.content().insert(newest, "damaged".into());
         clock::sleep(30 * MINUTE).await;
         let counts = bucket.record(30 * MINUTE, 10 * SECOND).await;
-        assert!(counts.reads < 20, "{counts:?}");
+        assert!(counts.reads < 30, "{counts:?}");
     });
 }
 

@@ -1,6 +1,6 @@
 //! Single cases that a random history would seldom hit exactly.
 
-use etcd_operator_backup::history::{Cap, Moment};
+use etcd_operator_backup::history::{Cap, Catalog, Moment};
 use etcd_operator_types::Timestamp;
 
 use crate::checks::{assert_current, assert_time, fold, reaches_back_to};
@@ -108,5 +108,43 @@ fn an_image_pull_that_fills_the_disk_gradually_costs_only_what_is_recorded_meanw
             "{before}: {:?}",
             owner.report()
         );
+    });
+}
+
+#[test]
+fn a_young_copy_keeps_its_changes_when_the_disk_is_full_for_a_moment() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(55 * SECOND).await;
+        for percent in [100, 50] {
+            disk.content().disk.as_mut().unwrap().1 = SMALL / 100 * percent;
+            clock::sleep(2 * MINUTE).await;
+        }
+        assert_eq!(disk.content().counts.snapshots, 1, "{:?}", owner.report());
+        assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
+    });
+}
+
+#[test]
+fn a_damaged_segment_is_a_gap_and_a_missing_one_is_named() {
+    simulate(async |_| {
+        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(90 * SECOND).await;
+        let newest = || disk.content().objects.keys().next_back().unwrap().clone();
+        let damaged = newest();
+        disk.content().insert(damaged, "".into());
+        clock::sleep(3 * MINUTE).await;
+        assert_eq!(owner.report().windows.len(), 2, "{:?}", owner.report());
+        assert!(fold(&disk.store(), Moment::Latest).await.unwrap() > etcd.revision_at(4 * MINUTE));
+
+        let warnings = async || Catalog::of(&disk.store()).await.unwrap().warnings().concat();
+        assert_eq!(warnings().await, "");
+        let missing = newest();
+        clock::sleep(10 * SECOND).await;
+        drop(owner);
+        disk.content().objects.remove(&missing).unwrap();
+        assert!(warnings().await.contains("cannot be restored"));
     });
 }

@@ -134,17 +134,24 @@ impl Nodes {
         set(self, usual);
         clock::sleep(12 * MINUTE).await;
         let (stored, percent) = (self.disks[0].content().bytes, *self.random.pick(&[86, 92, 99]));
-        let (_, most, before) = set(self, self.total / 100 * percent - stored);
+        let (arrived, snapshots) = (clock::elapsed(), self.report().snapshots);
+        let (_, most, _) = set(self, self.total / 100 * percent - stored);
         clock::sleep(time).await;
         let (_, peak, after) = set(self, usual);
         assert!(peak <= most, "it grew from {most} to {peak} bytes");
         assert!(self.report().snapshots > 0, "the last snapshot is gone");
-        match time < 10 * MINUTE {
-            true => assert!(
-                after * 3 > before || before < self.total / 50,
-                "{after} of {before} bytes are left"
-            ),
-            false => assert!(after <= self.total / 100 + MANIFEST_BYTES, "{after} bytes"),
+        if time < 10 * MINUTE {
+            // It pays for a burst with its oldest history, and keeps the newest.
+            let (report, last) = (self.report(), self.etcd.revision_at(arrived - 6 * SECOND));
+            let has_it = report.windows.iter().any(|it| {
+                it.first_revision <= self.etcd.revision_at(arrived) && it.last_revision >= last
+            });
+            assert!(
+                has_it && report.snapshots >= snapshots - 2,
+                "{snapshots} snapshots before {report:?}"
+            );
+        } else {
+            assert!(after <= self.total / 100 + MANIFEST_BYTES, "{after} bytes");
         }
         // After a restart the report no longer says that the window was shortened.
         self.since = clock::elapsed();

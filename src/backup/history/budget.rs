@@ -59,6 +59,8 @@ pub(super) struct Usage {
 pub(super) struct Shortage {
     /// The most that it rightly had in each of the last minutes, and when that minute began.
     recent: VecDeque<(Instant, u64)>,
+    /// What the disk allowed at the last measurement.
+    admitted: Option<u64>,
     /// What it keeps for as long as it has no room to record.
     negligible: Option<u64>,
 }
@@ -111,9 +113,9 @@ impl Budget {
 
 impl Shortage {
     fn keeps(&mut self, room: &Room, disk: Disk) -> u64 {
-        // A recorder that has just started cannot know since when its room has been so small.
-        let had =
-            room.usage.stored.min(if self.recent.is_empty() { u64::MAX } else { room.history });
+        // What was stored since the last measurement was admitted by that one. A recorder that has
+        // just started cannot know since when its room has been so small.
+        let had = room.usage.stored.min(self.admitted.replace(room.history).unwrap_or(u64::MAX));
         match self.recent.back_mut().filter(|(began, _)| began.elapsed() < MINUTE) {
             Some((_, most)) => *most = had.max(*most),
             None => self.recent.push_back((Instant::now(), had)),
@@ -247,6 +249,13 @@ mod tests {
         tokio::time::advance(BRIEF + MINUTE).await;
         assert_eq!(room(17_000, 1200, shortage).history, 200 * MB);
         assert_eq!(room(15_000, 1200, shortage).history, 400 * MB);
+    }
+
+    #[test]
+    fn a_copy_also_keeps_what_it_has_stored_since_the_last_measurement() {
+        let shortage = &mut Shortage::default();
+        assert!(room(5000, 100, shortage).fits_segment(MB));
+        assert_eq!(room(17_000, 101, shortage).history, 101 * MB);
     }
 
     #[test]

@@ -165,6 +165,38 @@ impl Catalog {
         all.into_iter().map(|(_, window)| window).collect()
     }
 
+    /// What a user who asks for the newest moment might not expect: that it is not of the only cluster
+    /// here, or that there are newer changes to which no snapshot leads.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut all = Vec::new();
+        let (Some(newest), Some(window)) = (self.backups.last(), self.windows().pop()) else {
+            return all;
+        };
+        let newest = &newest.manifest;
+        // A restore by the operator gives a cluster another ID too, and a higher lineage.
+        let is_foreign = |it: &ClusterLineage| {
+            it.cluster_uid != newest.cluster_uid
+                || it.lineage == newest.lineage.max(1) && it.cluster_id != newest.cluster_id
+        };
+        if let Some(other) = self.lineages().into_iter().rfind(is_foreign) {
+            all.push(format!(
+                "there are backups of several etcd clusters here; the newest moment is of {}, and not \
+                 of {}",
+                newest.cluster_id, other.cluster_id
+            ));
+        }
+        let last = self.segments_of(&window.tag).map(|it| it.last).max();
+        all.extend(last.filter(|last| *last > window.last).map(|last| {
+            format!(
+                "the revisions {} to {last} cannot be restored, because a segment or a snapshot before \
+                 them is missing; if this is a copy, copy it again",
+                window.last + 1
+            )
+        }));
+        all
+    }
+
     /// The newest window with this moment.
     ///
     /// # Errors

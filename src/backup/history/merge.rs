@@ -7,7 +7,8 @@ use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
 use super::record::Recorder;
-use super::segment::{self, Encoder, Segment};
+use super::segment::{self, Encoder, Entry, Segment};
+use super::state::Copy;
 use super::timeline::timed_runs;
 use crate::error::{Error, FailureReason, from_io};
 
@@ -40,10 +41,13 @@ impl Recorder<'_> {
             false => Rule { periods: &[HOUR], largest_part: SMALL_BYTES * days, largest_sum },
         };
         let all = self.state.with_copy(|copy| {
-            let readable = copy.catalog.segments_of(tag).filter(|it| copy.can_read(it));
-            let mut all = merges(&copy.catalog, tag, readable, &rule, (self.clock)());
-            copy.unmergeable.retain(|failed| all.iter().any(|(merged, _)| merged == failed));
-            all.retain(|(merged, _)| !copy.unmergeable.contains(merged));
+            let Copy { catalog, damaged, .. } = &*copy;
+            let readable =
+                catalog.segments_of(tag).filter(|it| copy.can_read(it) && !damaged.contains(it));
+            let mut all = merges(catalog, tag, readable, &rule, (self.clock)());
+            let is_planned = |it: &Segment| all.iter().any(|(merged, _)| merged == it);
+            copy.damaged.retain(|it| copy.catalog.segments.contains_key(it) || is_planned(it));
+            all.retain(|(merged, _)| !copy.damaged.contains(merged));
             all
         });
         let mut result = Ok(());
@@ -54,9 +58,9 @@ impl Recorder<'_> {
             match self.merge_one(&merged, parts).await {
                 // They were pruned meanwhile.
                 Err(Error::Store { reason: FailureReason::StoreMissing, .. }) | Ok(()) => {}
-                // That segment stays as it is, and the others are still merged.
+                // The next round shows the gap, and asks for a snapshot after it.
                 Err(error @ Error::Damaged(_)) => {
-                    self.state.with_copy(|copy| copy.unmergeable.insert(merged));
+                    self.state.due.notify_one();
                     result = Err(error);
                 }
                 Err(error) => return Err(error),
@@ -77,6 +81,7 @@ impl Recorder<'_> {
         let stored = self.store.get(&merged.name()).await?;
         let verified = segment::verify(merged, stored, &self.cipher().own);
         if let Err(Error::Damaged(_)) = verified {
+            self.state.with_copy(|copy| copy.damaged.insert(merged.clone()));
             // A reader would prefer it to its intact parts.
             self.remove(std::slice::from_ref(merged), None).await;
         }
@@ -87,23 +92,32 @@ impl Recorder<'_> {
     }
 
     async fn concatenate(&self, merged: &Segment, parts: &[Segment]) -> Result<Vec<u8>, Error> {
-        let (name, mut stored) = (merged.clone(), Vec::new());
+        let (name, keys, mut stored) = (merged.clone(), self.cipher().own.clone(), Vec::new());
         for part in parts {
-            let bytes = self.store.get(&part.name()).await?;
-            stored.push((part.clone(), self.cipher().own.decrypt_bytes(&part.name(), bytes)?));
+            stored.push((part.clone(), self.store.get(&part.name()).await?));
         }
         let failed = |error: std::io::Error| from_io("cannot compress a segment", &error);
-        let bytes = tokio::task::spawn_blocking(move || {
-            let (mut encoder, mut last) = (Encoder::new(&name).map_err(failed)?, name.after);
+        let work = move || {
+            let mut encoder = Encoder::new(&name).map_err(|error| (None, failed(error)))?;
+            let mut last = name.after;
             for (part, bytes) in stored {
-                segment::read(&part, &*bytes, |entry| match entry.revision > last {
+                let add = |entry: Entry| match entry.revision > last {
                     true => encoder.add(&entry).map(|()| last = entry.revision).map_err(failed),
                     false => Ok(()),
+                };
+                let plain = keys.decrypt_bytes(&part.name(), bytes);
+                let read = plain.and_then(|plain| segment::read(&part, &*plain, add));
+                read.map_err(|error| {
+                    (matches!(error, Error::Damaged(_)).then(|| Box::new(part)), error)
                 })?;
             }
-            encoder.finish().map_err(failed)
-        });
-        bytes.await.map_err(|error| failed(std::io::Error::other(error)))?
+            encoder.finish().map_err(|error| (None, failed(error)))
+        };
+        let merged = tokio::task::spawn_blocking(work).await;
+        merged.map_err(|error| failed(std::io::Error::other(error)))?.map_err(|(part, error)| {
+            self.state.with_copy(|copy| copy.damaged.extend(part.map(|it| *it)));
+            error
+        })
     }
 }
 

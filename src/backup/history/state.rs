@@ -48,11 +48,21 @@ pub(super) struct Copy {
     pub(super) catalog: Catalog,
     /// The recent encrypted segments that this recorder has written. It cannot read others.
     readable: BTreeMap<Segment, Instant>,
-    /// The merges that have met a damaged segment, and are not tried again.
-    pub(super) unmergeable: BTreeSet<Segment>,
+    /// The segments that a merge could not read. They count as a gap, and are pruned like any other.
+    pub(super) damaged: BTreeSet<Segment>,
 }
 
 impl Copy {
+    /// Looks at the catalog without the damaged segments.
+    pub(super) fn intact<T>(&mut self, look: impl FnOnce(&Catalog) -> T) -> T {
+        let segments = &mut self.catalog.segments;
+        let damaged =
+            Vec::from_iter(self.damaged.iter().filter_map(|it| segments.remove_entry(it)));
+        let seen = look(&self.catalog);
+        self.catalog.segments.extend(damaged);
+        seen
+    }
+
     pub(super) fn can_read(&self, segment: &Segment) -> bool {
         !segment.is_encrypted || self.readable.contains_key(segment)
     }
@@ -210,13 +220,8 @@ impl State {
                 }
             }
             Notice::Failed(error) => {
-                let (reason, text) = (error.reason(), error.to_string());
-                let last = known.failure.replace((reason, text.clone()));
-                // The numbers in a lack of room change all the time.
-                let is_same = |it: (_, String)| {
-                    it.0 == reason && (reason == FailureReason::NoRoom || it.1 == text)
-                };
-                return !last.is_some_and(is_same);
+                let failure = Some((error.reason(), error.to_string()));
+                return std::mem::replace(&mut known.failure, failure.clone()) != failure;
             }
             Notice::Watching(..) => return known.failure.is_none(),
             Notice::Gap(..)

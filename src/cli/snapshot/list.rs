@@ -7,6 +7,7 @@ use etcd_operator_backup::Store;
 use etcd_operator_backup::history::{Catalog, local_zone};
 
 use super::error::SnapshotError;
+use super::moment::warn;
 use super::rows::{Row, print};
 use crate::output::{Format, errln};
 
@@ -30,6 +31,7 @@ impl List {
             for window in catalog.windows() {
                 errln!("restorable: {}", window.describe(&local_zone()));
             }
+            warn(&catalog);
         }
         for (name, error) in &listing.damaged {
             errln!("{}: {error}", self.dir.join(name.data()).display());

@@ -21,6 +21,10 @@ pub(crate) fn parse_moment(text: &str) -> Result<Moment, String> {
     Moment::parse(text, clock::now(), &local_zone())
 }
 
+pub(super) fn warn(catalog: &Catalog) {
+    catalog.warnings().iter().for_each(|warning| errln!("Warning: {warning}"));
+}
+
 impl To {
     /// Whether `source` is a directory, which has moments.
     pub(crate) fn applies_to(&self, source: &Path) -> Result<bool, Error> {
@@ -35,10 +39,15 @@ impl To {
         self.to.unwrap_or(Moment::Latest)
     }
 
-    /// Names the moment, or fails if the directory does not have it.
+    /// Names the moment, or fails if the directory does not have it. Warns if the last one may not be
+    /// what the user expects.
     pub(crate) async fn describe(&self, dir: &Path) -> Result<String, Error> {
         let zone = local_zone();
-        let window = Catalog::of(&Store::directory(dir)?).await?.window_of(self.moment(), &zone)?;
+        let catalog = Catalog::of(&Store::directory(dir)?).await?;
+        let window = catalog.window_of(self.moment(), &zone)?;
+        if self.to.is_none() {
+            warn(&catalog);
+        }
         Ok(self.to.unwrap_or(Moment::Time(window.until)).describe(&zone))
     }
 

@@ -9,9 +9,10 @@ use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State
 use etcd_operator_backup::{DiskReserve, Error, FailureReason, Request, Store, take};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
-use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::client::{CALL_TIMEOUT, EtcdClient};
 use etcd_operator_tls::client_config;
 use futures::FutureExt as _;
+use futures::future::join_all;
 use rustls::ClientConfig;
 
 use super::error::SnapshotError;
@@ -47,7 +48,7 @@ pub(super) struct Save {
     #[arg(long, env = "ETCDCTL_KEY", value_name = "FILE")]
     key: Option<PathBuf>,
     /// Go on recording every change until interrupted, so that any moment of this many seconds can
-    /// be restored. Snapshots are taken and deleted as needed.
+    /// be restored. Snapshots are taken and deleted as needed. At least 600.
     #[arg(
         long,
         value_name = "SECONDS",
@@ -126,6 +127,19 @@ impl Save {
         for url in self.endpoints() {
             let client = EtcdClient::like_etcdctl(url, tls.clone()).await.map_err(Error::from)?;
             clients.push(Arc::new(client) as Arc<dyn Source>);
+        }
+        // From now on, this cluster's moments would be taken for the other's.
+        if let Some(stored) = store.list().await?.newest() {
+            let ids = join_all(clients.iter().map(|etcd| etcd.status(CALL_TIMEOUT))).await;
+            let stored = &stored.manifest.cluster_id;
+            let ids = ids.into_iter().flatten().map(|status| status.cluster_id.to_string());
+            if let Some(id) = ids.into_iter().find(|id| id != stored) {
+                errln!(
+                    "Warning: {} has backups of the etcd cluster {stored}, and this is {id}. Unless \
+                     it was restored from them, use another directory",
+                    self.dir.display()
+                );
+            }
         }
         let connect = &|| std::future::ready(Ok(clients.clone())).boxed();
         let notify = &|notice: Notice<'_>| match notice {

@@ -9,6 +9,7 @@ use etcd_operator_backup::{
 };
 
 use super::error::SnapshotError;
+use super::moment::warn;
 use super::read::{open, with_bar};
 use super::rows::{Row, print};
 use crate::identity::IdentityFlag;
@@ -65,7 +66,11 @@ impl Verify {
 /// Returns whether the changes of a continuous backup are intact.
 async fn verify_segments(store: &Store, keys: &Identities) -> Result<bool, SnapshotError> {
     let mut all_intact = true;
-    let segments = Catalog::of(store).await?.segments.into_keys();
+    let catalog = Catalog::of(store).await?;
+    if !catalog.segments.is_empty() {
+        warn(&catalog);
+    }
+    let segments = catalog.segments.into_keys();
     let (skipped, readable): (Vec<_>, Vec<_>) =
         segments.partition(|segment| segment.is_encrypted && keys.is_empty());
     if !skipped.is_empty() {

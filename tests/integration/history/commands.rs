@@ -1,5 +1,6 @@
 //! `snapshot save --continuous`, and the commands that read its directory.
 
+use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -72,6 +73,31 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
     let segment = history.catalog().segments.into_keys().next_back().unwrap().name();
     std::fs::write(history.path().join(&segment), "torn").unwrap();
     snapshot(&["verify", dir], 1, &segment);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_second_cluster_in_the_same_directory_gets_a_warning() {
+    let (clusters, history) = ([(); 2].map(|()| Cluster::start(1, &[])), History::new());
+    let dir = text(history.path());
+    for (cluster, phrase) in clusters.iter().zip(["watching", "has backups of the etcd cluster"]) {
+        let mut command = Command::new(OPERATOR);
+        command.args([
+            "snapshot",
+            "save",
+            "--continuous",
+            dir,
+            "--endpoint",
+            &cluster.members[0].url,
+        ]);
+        let mut recorder = Recorder(command.stderr(Stdio::piped()).spawn().unwrap());
+        let mut lines =
+            BufReader::new(recorder.0.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
+        assert!(lines.next().unwrap().contains(phrase));
+        lines.find(|line| line.contains("took the snapshot")).unwrap();
+    }
+    let out = tempfile::tempdir().unwrap();
+    snapshot(&["get", dir, text(&out.path().join("db"))], 0, "several etcd clusters");
 }
 
 /// `FIXTURE=DIR` writes the files of a new format instead.

@@ -165,10 +165,12 @@ impl State {
         let room = self.room()?;
         let known = &mut *self.known();
         if known.snapshots.announced == announced {
-            let (own, changes) = (&known.copy.catalog, room.changes_per_snapshot());
-            let is_due = known.snapshots.is_due(own, tag, window / SNAPSHOTS, changes, now);
-            known.snapshots.is_needed = is_due && room.fits_snapshot();
-            known.summary = Some(Summary::of_growing(own));
+            let (interval, changes) = (window / SNAPSHOTS, room.changes_per_snapshot());
+            known.copy.intact(|own| {
+                let is_due = known.snapshots.is_due(own, tag, interval, changes, now);
+                known.snapshots.is_needed = is_due && room.fits_snapshot();
+                known.summary = Some(Summary::of_growing(own));
+            });
         }
         Ok(())
     }
