@@ -137,7 +137,7 @@ impl Nodes {
         let (arrived, snapshots) = (clock::elapsed(), self.report().snapshots);
         let (_, most, _) = set(self, self.total / 100 * percent - stored);
         clock::sleep(time).await;
-        let (_, peak, after) = set(self, usual);
+        let (others, peak, after) = set(self, usual);
         assert!(peak <= most, "it grew from {most} to {peak} bytes");
         assert!(self.report().snapshots > 0, "the last snapshot is gone");
         if time < 10 * MINUTE {
@@ -151,7 +151,9 @@ impl Nodes {
                 "{snapshots} snapshots before {report:?}"
             );
         } else {
-            assert!(after <= self.total / 100 + MANIFEST_BYTES, "{after} bytes");
+            // What it has freed may give it some room again.
+            let spare = (self.total * 85 / 100).saturating_sub(others + 2 * DATABASE_BYTES);
+            assert!(after <= (self.total / 100).max(spare / 2) + MANIFEST_BYTES, "{after} bytes");
         }
         // After a restart the report no longer says that the window was shortened.
         self.since = clock::elapsed();

@@ -97,7 +97,8 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     for _ in 0..3 {
         history.reaches(writes.make(member, 50).revision, &recording);
     }
-    let recorded = Vec::from_iter(history.catalog().segments.into_keys());
+    // The first is empty, and is not merged across the snapshot.
+    let recorded = Vec::from_iter(history.catalog().segments.into_keys().skip(1));
     MINUTES.store(2, Relaxed);
     recording.start_upkeep();
     let left = || recorded.iter().filter(|it| history.path().join(it.name()).exists()).count();
@@ -139,5 +140,5 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
         backups.iter().all(|it| it.manifest.recipients != [old.as_str()])
             && !segments.keys().any(is_old)
     };
-    wait_for("the old files to be pruned", || recording.log(), || is_gone().then_some(()));
+    recording.prunes_until(is_gone);
 }

@@ -161,7 +161,8 @@ fn old_segments_are_merged_and_the_window_moves_on() {
         state
     };
     let first = record_at(0);
-    let recorded = Vec::from_iter(history.catalog().segments.into_keys());
+    // The first is empty, and is not merged across the snapshot.
+    let recorded = Vec::from_iter(history.catalog().segments.into_keys().skip(1));
     let second = record_at(10);
     let left = || recorded.iter().filter(|it| history.path().join(it.name()).exists()).count();
     // The turn of an hour may fall between them, and leave one by itself.
@@ -176,7 +177,8 @@ fn old_segments_are_merged_and_the_window_moves_on() {
     let recording = history.record_with(&cluster, SHORT_WINDOW, clock, Arc::default());
     let has_moved =
         || history.catalog().windows().first().is_some_and(|it| it.first > third.revision);
-    wait_for("the window to move", || recording.log(), || has_moved().then_some(()));
+    recording.says("took the snapshot");
+    recording.prunes_until(has_moved);
     drop(recording);
     refuses(&history, Moment::Revision(first.revision), "before the first window");
     restores(&history, &State::of(&cluster.members[0], 0));

@@ -186,6 +186,14 @@ impl Recording {
         self.state.snapshot_taken();
     }
 
+    pub fn prunes_until(&self, is_done: impl Fn() -> bool) {
+        let poll = || {
+            self.start_upkeep();
+            is_done().then_some(())
+        };
+        wait_for("the window to move", || self.log(), poll);
+    }
+
     pub fn says(&self, phrase: &str) {
         wait_for(phrase, || self.log(), || self.log().contains(phrase).then_some(()));
     }
