@@ -41,7 +41,7 @@ fn encrypted_cluster() -> Fixture {
     std::fs::write(manifest, edited).unwrap();
     fixture.power_cut_and_back();
     fixture.until_api_servers_are_ready();
-    assert!(fixture.adopt(&["--allow-pause"]).contains("Created the EtcdBackup default"));
+    assert!(fixture.adopt(&["--allow-pause"]).contains("The cluster has the EtcdBackup default"));
     until_recorded(&fixture, "default", 1);
     fixture
 }
