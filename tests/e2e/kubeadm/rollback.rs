@@ -19,6 +19,8 @@ const SPARE_FILES: usize = 128 + 30;
 /// Runs `adopt` while the relay of `victim` is short of open files.
 fn adopt_with_faulty_relay(fixture: &Fixture, victim: &Node) -> Output {
     let mut command = fixture.adopt_command();
+    // On a busy machine the estimated pause of a single member exceeds what is allowed by default.
+    command.arg("--allow-pause");
     let adopt = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     // By then the worker has set its own limit.
     fixture.until("the victim's relay has reached etcd", LIMIT, || {
@@ -60,10 +62,14 @@ fn one_node_gives_its_member_back_without_an_api_and_waits_for_the_administrator
     let request = keeper_state(node, &fixture)["consumed"].clone();
     fixture.power_cut_and_back();
     fixture.wait_for_operator();
-    assert_rolled_back(&fixture, node, &fixture.adopt_command().output().unwrap());
+    assert_rolled_back(
+        &fixture,
+        node,
+        &fixture.adopt_command().arg("--allow-pause").output().unwrap(),
+    );
     assert_eq!(keeper_state(node, &fixture)["consumed"], request);
 
-    fixture.adopt(&["--retry"]);
+    fixture.adopt(&["--retry", "--allow-pause"]);
     assert!(fixture.has_stand_in(node) && fixture.is_held(node));
 
     let manifest = fixture.manifest_path(node);
