@@ -6,13 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, counted, unpack};
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_etcd::db::{Db, DbError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
 use super::moment::To;
 use super::read::{open, parent, with_bar};
 use crate::identity::IdentityFlag;
-use crate::output::{outln, size};
+use crate::output::{errln, outln, size};
 
 #[derive(Args)]
 pub(super) struct Restore {
@@ -58,6 +59,7 @@ impl Restore {
         let (bytes, sha256) = self.unpack(&snapshot, &reserve).await?;
         // etcdutl makes a second copy of the database.
         reserve.check(bytes)?;
+        let has_alarm = has_alarm(&snapshot);
         self.run_etcdutl(&snapshot, &data).await?;
         // After a power cut the data directory must be complete or missing.
         let synced = std::fs::File::open(dir).and_then(|dir| {
@@ -71,6 +73,12 @@ impl Restore {
             self.data_dir.display(),
             size(bytes)
         );
+        if has_alarm {
+            errln!(
+                "Warning: the backup was taken during an alarm, so the new cluster will reject \
+                 writes. Once it runs, clear that with `etcdctl alarm disarm`"
+            );
+        }
         Ok(())
     }
 
@@ -139,4 +147,14 @@ async fn hung_up() {
         }
         _ => std::future::pending().await,
     }
+}
+
+/// etcdutl keeps the alarms, and reports a database that cannot be read.
+fn has_alarm(snapshot: &Path) -> bool {
+    let mut is_raised = false;
+    let note = |_: &[u8], _: &[u8]| {
+        is_raised = true;
+        Ok(())
+    };
+    Db::open(snapshot).and_then(|db| db.records::<DbError>(b"alarm", note)).is_ok() && is_raised
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State};
-use etcd_operator_backup::{DiskReserve, Error, FailureReason, Request, Store, take};
+use etcd_operator_backup::{Backup, DiskReserve, Error, FailureReason, Request, Store, take};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
 use etcd_operator_etcd::client::{CALL_TIMEOUT, EtcdClient};
@@ -83,7 +83,7 @@ impl Save {
         let reserve = DiskReserve::new(self.dir.clone(), 1);
         if let Some(seconds) = self.continuous {
             let request = &Request { backup: "continuous".into(), id: "auto".into(), ..request };
-            return self.record(tls, &store, reserve, request, Duration::from_secs(seconds)).await;
+            return self.record(&store, reserve, request, Duration::from_secs(seconds)).await;
         }
         let mut failures = Vec::new();
         for url in self.endpoints() {
@@ -117,31 +117,13 @@ impl Save {
 
     async fn record(
         &self,
-        tls: Option<ClientConfig>,
         store: &Store,
         reserve: DiskReserve,
         request: &Request,
         window: Duration,
     ) -> Result<(), SnapshotError> {
-        let mut clients = Vec::new();
-        for url in self.endpoints() {
-            let client = EtcdClient::like_etcdctl(url, tls.clone()).await.map_err(Error::from)?;
-            clients.push(Arc::new(client) as Arc<dyn Source>);
-        }
-        // From now on, this cluster's moments would be taken for the other's.
-        if let Some(stored) = store.list().await?.newest() {
-            let ids = join_all(clients.iter().map(|etcd| etcd.status(CALL_TIMEOUT))).await;
-            let stored = &stored.manifest.cluster_id;
-            let ids = ids.into_iter().flatten().map(|status| status.cluster_id.to_string());
-            if let Some(id) = ids.into_iter().find(|id| id != stored) {
-                errln!(
-                    "Warning: {} has backups of the etcd cluster {stored}, and this is {id}. Unless \
-                     it was restored from them, use another directory",
-                    self.dir.display()
-                );
-            }
-        }
-        let connect = &|| std::future::ready(Ok(clients.clone())).boxed();
+        self.warn_of_newest(store, &self.connect().await?).await?;
+        let connect = &|| self.connect().boxed();
         let notify = &|notice: Notice<'_>| match notice {
             Notice::Stored(_) => {}
             _ => errln!("{notice}"),
@@ -156,6 +138,43 @@ impl Save {
             never = recorder.take_snapshots() => match never {},
             () = shutdown_signal() => Ok(()),
         }
+    }
+
+    /// Reads the TLS files each time, because they may be renewed while a recorder runs.
+    async fn connect(&self) -> Result<Vec<Arc<dyn Source>>, Error> {
+        let tls = self.tls().map_err(|error| Error::Source(error.to_string()))?;
+        let mut clients = Vec::<Arc<dyn Source>>::new();
+        for url in self.endpoints() {
+            clients.push(Arc::new(EtcdClient::like_etcdctl(url, tls.clone()).await?));
+        }
+        Ok(clients)
+    }
+
+    /// Warns if the directory's newest backup suggests a mistake in the flags.
+    async fn warn_of_newest(
+        &self,
+        store: &Store,
+        members: &[Arc<dyn Source>],
+    ) -> Result<(), Error> {
+        let Some(Backup { manifest, .. }) = store.list().await?.backups.pop() else {
+            return Ok(());
+        };
+        let (dir, stored) = (self.dir.display(), manifest.cluster_id);
+        let statuses = join_all(members.iter().map(|etcd| etcd.status(CALL_TIMEOUT))).await;
+        let mut ids = statuses.into_iter().flatten().map(|status| status.cluster_id.to_string());
+        if let Some(id) = ids.find(|id| *id != stored) {
+            errln!(
+                "Warning: {dir} has backups of the etcd cluster {stored}, and this is {id}. Unless it \
+                 was restored from them, use another directory"
+            );
+        }
+        if !manifest.recipients.is_empty() && self.recipient.is_empty() {
+            errln!(
+                "Warning: the newest backup in {dir} is encrypted, and what follows is not. To encrypt \
+                 it too, pass --recipient"
+            );
+        }
+        Ok(())
     }
 
     fn endpoints(&self) -> impl Iterator<Item = &str> {

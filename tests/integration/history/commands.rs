@@ -1,13 +1,13 @@
 //! `snapshot save --continuous`, and the commands that read its directory.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use etcd_operator_backup::Identities;
 
 use super::harness::{History, State, Writes, assert_serves};
-use crate::doctor::harness::Cluster;
+use crate::doctor::harness::{Cluster, Member};
+use crate::keeper::common::pki::Ca;
 use crate::keeper::common::{etcd_bin, wait_for};
 
 const OPERATOR: &str = env!("CARGO_BIN_EXE_etcd-operator");
@@ -75,29 +75,60 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
     snapshot(&["verify", dir], 1, &segment);
 }
 
+/// Starts a recorder with etcdctl's variables. The function waits for a phrase in its log.
+fn record(member: &Member, dir: &str, flags: &[&str]) -> (Recorder, impl Fn(&str) + use<>) {
+    let (log, mut command) = (member.root.join("recorder.log"), Command::new(OPERATOR));
+    command.args(["snapshot", "save", "--continuous", dir]).args(flags);
+    command.envs(member.etcdctl_variables()).stderr(std::fs::File::create(&log).unwrap());
+    let says = move |phrase: &str| {
+        let read = || std::fs::read_to_string(&log).unwrap();
+        wait_for(phrase, read, || read().contains(phrase).then_some(()));
+    };
+    (Recorder(command.spawn().unwrap()), says)
+}
+
 #[test]
 #[ignore = "needs etcd"]
-fn a_second_cluster_in_the_same_directory_gets_a_warning() {
-    let (clusters, history) = ([(); 2].map(|()| Cluster::start(1, &[])), History::new());
-    let dir = text(history.path());
-    for (cluster, phrase) in clusters.iter().zip(["watching", "has backups of the etcd cluster"]) {
-        let mut command = Command::new(OPERATOR);
-        command.args([
-            "snapshot",
-            "save",
-            "--continuous",
-            dir,
-            "--endpoint",
-            &cluster.members[0].url,
-        ]);
-        let mut recorder = Recorder(command.stderr(Stdio::piped()).spawn().unwrap());
-        let mut lines =
-            BufReader::new(recorder.0.stderr.as_mut().unwrap()).lines().map(Result::unwrap);
-        assert!(lines.next().unwrap().contains(phrase));
-        lines.find(|line| line.contains("took the snapshot")).unwrap();
-    }
-    let out = tempfile::tempdir().unwrap();
-    snapshot(&["get", dir, text(&out.path().join("db"))], 0, "several etcd clusters");
+fn a_second_cluster_and_a_forgotten_recipient_get_warnings() {
+    let ([one, other], history) = ([(); 2].map(|()| Cluster::start(1, &[])), History::new());
+    let (dir, key) = (text(history.path()), Identities::generate().recipients().concat());
+    let (recorder, says) = record(&one.members[0], dir, &["-r", &key]);
+    says("took the snapshot");
+    drop(recorder);
+    let (recorder, says) = record(&other.members[0], dir, &[]);
+    ["has backups of the etcd cluster", "pass --recipient", "took the snapshot"]
+        .into_iter()
+        .for_each(says);
+    drop(recorder);
+    snapshot(&["list", dir], 0, "several etcd clusters");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_recorder_reads_renewed_certificates() {
+    let (mut cluster, history) = (Cluster::new(1, "https", &[]), History::new());
+    cluster.start_all();
+    let (_recorder, says) = record(&cluster.members[0], text(history.path()), &[]);
+    says("took the snapshot");
+    cluster.members[0].stop();
+    Ca::new().write(&cluster.members[0].root.join("pki"), &["127.0.0.1".parse().unwrap()]);
+    cluster.start_all();
+    cluster.members[0].etcdctl(&["put", "a", "1"]);
+    let has_it = || history.catalog().windows().iter().any(|it| it.last >= 2);
+    wait_for("the recorder", String::new, || has_it().then_some(()));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_restore_warns_of_an_alarm_in_the_backup() {
+    let (cluster, history) = (Cluster::start(1, &["--quota-backend-bytes=200000"]), History::new());
+    let (member, dir) = (&cluster.members[0], text(history.path()));
+    member.call(async |etcd| etcd.put("large", vec![0; 300_000], None).await.unwrap_err());
+    let has_alarm = || member.etcdctl(&["alarm", "list"])["alarms"].is_array().then_some(());
+    wait_for("the alarm", String::new, has_alarm);
+    snapshot(&["save", dir, "--endpoint", &member.url], 0, "");
+    let (data, etcdutl) = (member.root.join("restored"), etcd_bin("etcdutl"));
+    snapshot(&["restore", dir, text(&data), "--etcdutl", text(&etcdutl)], 0, "alarm disarm");
 }
 
 /// `FIXTURE=DIR` writes the files of a new format instead.
