@@ -171,11 +171,18 @@ fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
         bucket.memory.content().refuses_deletions = true;
-        // What a month of that has left.
+        // What two weeks of that have left. They have no content, so they must not be merged.
         let stored = Catalog::of(&bucket.store()).await.unwrap().segments.pop_first().unwrap().0;
         for second in 0..150_000 {
             let time = Timestamp::from_seconds(1_700_000_000 + second);
-            let old = Segment { after: 7, last: 7, from: time, until: time, ..stored.clone() };
+            let old = Segment {
+                after: 7,
+                last: 7,
+                from: time,
+                until: time,
+                is_encrypted: true,
+                ..stored.clone()
+            };
             bucket.memory.content().insert(old.name().into(), "".into());
         }
         assert_eq!(Catalog::of(&bucket.store()).await.unwrap().segments.len(), 100_000);
