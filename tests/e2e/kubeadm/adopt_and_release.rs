@@ -50,7 +50,8 @@ fn one_node_is_checked_adopted_and_released() {
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
 
     let adopt = |args: &[&str]| fixture.succeed(fixture.operator_command(&ADOPT).args(args));
-    let report = adopt(&["--check"]);
+    // The check takes the backup from before the takeover.
+    let report = adopt(&["--check", "--recipient", RECIPIENT]);
     assert!(report.contains("The API would pause for about"), "{report}");
     assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
     assert_eq!(fixture.files(node, "var/lib/etcd"), ["member"]);
