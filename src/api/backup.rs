@@ -331,3 +331,25 @@ pub struct Run {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub asked: Option<String>,
 }
+
+/// The reasons in an EtcdBackup's status, in addition to those of a failed transfer. Each is described in
+/// `docs/runbooks/reasons.md`.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, strum::Display, strum::EnumString, strum::VariantArray,
+)]
+pub enum BackupReason {
+    /// All requested copies were taken and verified.
+    Verified,
+    /// Fewer copies were taken than requested.
+    FewerCopies,
+    /// The schedule cannot be parsed.
+    ScheduleInvalid,
+    /// The EtcdCluster does not exist.
+    ClusterNotFound,
+    /// The cluster has no healthy voter.
+    NoHealthyMember,
+    /// An agent did not respond.
+    AgentSilent,
+    /// A continuous backup is suspended.
+    Suspended,
+}

@@ -5,6 +5,7 @@ use etcd_operator_types::RestorePhase;
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
 
 use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 
@@ -182,4 +183,12 @@ pub struct Restore {
     /// removed.
     #[serde(default)]
     pub proven: bool,
+}
+
+/// The ID of a restore. It depends on the name and the spec, which are carried out only once.
+#[must_use]
+pub fn restore_id(restore: &EtcdRestore) -> String {
+    let spec = serde_json::to_vec(&restore.spec).unwrap_or_default();
+    let digest = format!("{:x}", Sha256::digest(spec));
+    format!("{PREFIX}{}-{digest:.8}", kube::ResourceExt::name_any(restore))
 }

@@ -1,31 +1,33 @@
 //! The subcommands, and what each of them runs.
 
-use std::ffi::OsStr;
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches, Parser, Subcommand};
+use clap::{CommandFactory as _, Parser, Subcommand};
 use etcd_operator_agent as agent;
 use etcd_operator_client::process;
+use etcd_operator_command::output::{Format, Output};
+use etcd_operator_command::usage;
 use etcd_operator_controller as controller;
+use etcd_operator_etcd::usage::Usage;
 use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
 
-use crate::completion::{self, CompletionFlags};
+use crate::completion::CompletionFlags;
 use crate::crds::CrdsFlags;
 use crate::doctor::DoctorArgs;
 use crate::flags::{
     AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags, RehearsalFlags,
 };
-use crate::help;
-use crate::install::{InstallArgs, UninstallArgs};
-use crate::kubeadm::adopt::{self, AdoptArgs};
-use crate::kubeadm::release::{self, ReleaseArgs};
-use crate::kubectl::KubectlArgs;
 use crate::pivot::PivotArgs;
 use crate::recover::RecoverArgs;
 use crate::relay::RelayArgs;
-pub use crate::runtime::{block_on, fail};
+use crate::settings;
 use crate::snapshot::SnapshotArgs;
+use etcd_operator_command::help::{self, Group};
+pub use etcd_operator_command::runtime::{block_on, fail};
+use etcd_operator_install::kubeadm::adopt::{self, AdoptArgs};
+use etcd_operator_install::kubeadm::release::{self, ReleaseArgs};
+use etcd_operator_install::{self as install, InstallArgs, UninstallArgs};
+use etcd_operator_plugin::{self as plugin, KubectlArgs};
 
 /// Self-hosted etcd for Kubernetes.
 #[derive(Parser)]
@@ -36,39 +38,29 @@ pub struct Cli {
     pub command: Command,
 }
 
-// The same binary, executable by the name under which kubectl finds the plugin.
-/// Inspect and operate etcd through the Kubernetes API.
-#[derive(Parser)]
-#[command(name = "kubectl etcd", bin_name = "kubectl etcd", version)]
-struct Plugin {
-    #[command(flatten)]
-    args: KubectlArgs,
-}
+const GROUPS: [Group; 5] = [
+    ("Getting started", &["adopt", "install", "relay", "pivot", "release", "uninstall"]),
+    ("While the Kubernetes API is up", &["ctl"]),
+    ("While it is down, on a node", &["doctor", "recover"]),
+    ("Backups and data files", &["snapshot"]),
+    ("Other", &["crds", "completion"]),
+];
 
 /// Parses the command line and runs the command.
 #[must_use]
 pub fn run() -> ExitCode {
     etcd_operator_node::host::raise_open_files_limit();
-    let executable = std::env::args_os().next().map(PathBuf::from);
-    match executable.as_deref().and_then(Path::file_name).and_then(OsStr::to_str) {
-        Some("kubectl-etcd") => {
-            crate::kubectl::main(parse::<Plugin>(help::of_plugin(Plugin::command())).args)
-        }
-        // kubectl runs an executable of this name to complete the plugin's arguments.
-        Some("kubectl_complete-etcd") => completion::for_kubectl(Plugin::command()),
-        _ => parse::<Cli>(command()).command.run(),
+    if plugin::is_called_by_kubectl() {
+        return plugin::run_program();
     }
+    help::parse::<Cli>(command()).command.run()
 }
 
 /// The command line of `etcd-operator`, with its whole help.
 #[must_use]
 pub fn command() -> clap::Command {
-    help::of_operator(Cli::command())
-}
-
-fn parse<T: FromArgMatches>(mut command: clap::Command) -> T {
-    let matches = command.get_matches_mut();
-    T::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
+    let command = Cli::command().mut_subcommand("ctl", plugin::with_help);
+    help::complete(command, "etcd-operator", &GROUPS, include_str!("examples.txt"))
 }
 
 /// What to run.
@@ -78,10 +70,12 @@ pub enum Command {
     #[allow(missing_docs)]
     Doctor(Box<DoctorArgs>),
     #[allow(missing_docs)]
+    #[command(mut_arg("set", settings::checked))]
     Install(Box<InstallArgs>),
     #[allow(missing_docs)]
     Uninstall(UninstallArgs),
     #[allow(missing_docs)]
+    #[command(mut_arg("set", settings::checked))]
     Adopt(Box<AdoptArgs>),
     #[allow(missing_docs)]
     Release(ReleaseArgs),
@@ -154,8 +148,8 @@ impl Command {
             Self::Rehearse(flags) => with_log(|| block_on(agent::rehearse(flags.into()))),
             Self::Controller(flags) => with_log(|| block_on(controller::run(flags.into()))),
             Self::Agent(mut flags) => match (flags.print_usage.take(), flags.prepare_past.take()) {
-                (Some(cluster), _) => crate::usage::print_of_member(&flags.into(), &cluster),
-                (_, Some(request)) => block_on(crate::past::prepare(&flags.into(), &request)),
+                (Some(cluster), _) => print_usage(&flags.into(), &cluster),
+                (_, Some(request)) => block_on(agent::prepare_past(&flags.into(), &request)),
                 (None, None) => with_log(|| block_on(agent::run(flags.into()))),
             },
             Self::Guard => block_on::<std::convert::Infallible>(async {
@@ -163,15 +157,15 @@ impl Command {
                 Ok(())
             }),
             Self::Doctor(args) => crate::doctor::main(*args),
-            Self::Install(args) => crate::install::main(&args),
-            Self::Uninstall(args) => crate::install::uninstall::main(&args),
+            Self::Install(args) => install::main(&args),
+            Self::Uninstall(args) => install::uninstall::main(&args),
             Self::Adopt(args) => adopt::main(&args),
             Self::Release(args) => release::main(&args),
             Self::Pivot(args) => crate::pivot::main(args),
             Self::Relay(args) => crate::relay::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),
             Self::Recover(args) => crate::recover::main(args),
-            Self::Ctl(args) => crate::kubectl::main(args),
+            Self::Ctl(args) => plugin::main(args),
             Self::Crds(flags) => flags.run(),
             Self::Completion(flags) => flags.print(Cli::command(), "etcd-operator"),
         }
@@ -182,4 +176,16 @@ impl Command {
 fn with_log(component: impl FnOnce() -> ExitCode) -> ExitCode {
     process::start_logging();
     component()
+}
+
+/// Prints the JSON for `kubectl etcd usage`, in an agent's container.
+fn print_usage(agent: &agent::AgentArgs, cluster: &str) -> ExitCode {
+    let Some(file) = agent::member_database(agent, cluster) else {
+        return fail(&format!("this node has no member of {cluster}"));
+    };
+    match Usage::of_file(&file) {
+        Ok(found) => usage::show(&found, Format { output: Output::Json }),
+        Err(error) => return fail(&format!("{} {error}", file.display())),
+    }
+    ExitCode::SUCCESS
 }

@@ -1,4 +1,4 @@
-//! Shell completion for `etcd-operator` and for the kubectl plugin.
+//! Shell completion for `etcd-operator`.
 
 use std::io::Write as _;
 use std::process::ExitCode;
@@ -27,36 +27,10 @@ impl CompletionFlags {
     }
 }
 
-/// Answers kubectl's request to complete a plugin. The arguments are the words typed so far; the
-/// last one is incomplete.
-pub(crate) fn for_kubectl(plugin: Command) -> ExitCode {
-    let words: Vec<String> =
-        std::env::args_os().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    print(&candidates(plugin, &words))
-}
-
-/// The matching subcommands or flags, one per line. Without any, the shell completes file names.
-fn candidates(mut root: Command, words: &[String]) -> String {
-    root.build();
-    let (prefix, typed) =
-        words.split_last().map_or(("", words), |(last, typed)| (last.as_str(), typed));
-    let command =
-        typed.iter().fold(&root, |command, word| command.find_subcommand(word).unwrap_or(command));
-    let names: Vec<String> = if prefix.starts_with('-') {
-        command
-            .get_arguments()
-            .filter_map(|argument| Some(format!("--{}", argument.get_long()?)))
-            .collect()
-    } else {
-        command.get_subcommands().map(|subcommand| subcommand.get_name().to_owned()).collect()
-    };
-    names.iter().filter(|name| name.starts_with(prefix)).flat_map(|name| [name, "\n"]).collect()
-}
-
 fn print(text: &str) -> ExitCode {
     match std::io::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            crate::runtime::fail(&format!("stdout: {error}"))
+            etcd_operator_command::runtime::fail(&format!("stdout: {error}"))
         }
         Ok(()) | Err(_) => ExitCode::SUCCESS,
     }
@@ -92,20 +66,6 @@ mod tests {
     fn every_shell_gets_the_flags_of_nested_commands() {
         for shell in Shell::value_variants() {
             assert!(text(*shell).contains("may-lose-writes"));
-        }
-    }
-
-    #[test]
-    fn kubectl_gets_the_commands_and_flags_of_the_plugin() {
-        let plugin = crate::kubectl::KubectlArgs::augment_args(Command::new("etcd"));
-        for (words, expected) in [
-            (&["back"][..], "backup\nbackups\n"),
-            (&["-n", "ns", "restore", "--may"], "--may-lose-writes\n"),
-            (&["status", "--clu"], "--cluster\n"),
-            (&["support-bundle", ""], ""),
-        ] {
-            let words: Vec<String> = words.iter().map(ToString::to_string).collect();
-            assert_eq!(candidates(plugin.clone(), &words), expected, "{words:?}");
         }
     }
 

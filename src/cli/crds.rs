@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 
-use crate::runtime::fail;
+use etcd_operator_command::runtime::fail;
 
 /// Flags of `crds`.
 #[derive(Args)]

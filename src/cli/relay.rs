@@ -19,9 +19,9 @@ use etcd_operator_relay::process::{self, RelayError, WorkerArgs};
 use etcd_operator_relay::{DEFAULT_PORT, url};
 use etcd_operator_types::url::{canonical, strict_address};
 
-use crate::output::outln;
-use crate::recover;
-use crate::runtime;
+use etcd_operator_command::output::outln;
+use etcd_operator_command::runtime;
+use etcd_operator_recover::target::host_name;
 
 /// `etcd-operator relay …`.
 #[derive(Args)]
@@ -174,7 +174,7 @@ impl From<Problem> for InstallError {
 impl Install {
     fn run(self) -> Result<(), InstallError> {
         let args = AgentArgs {
-            node_name: self.node.clone().unwrap_or_else(|| recover::host_name().to_lowercase()),
+            node_name: self.node.clone().unwrap_or_else(|| host_name().to_lowercase()),
             namespace: self.namespace.clone(),
             static_pod_path: self.static_pod_path.clone(),
             operator_root: self.operator_root.clone(),

@@ -26,7 +26,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub use args::{ControllerArgs, RollOutTimers};
-pub use backup::BackupReason;
 pub use cluster::{PodError, check_pod};
 pub use error::ControllerError;
 use etcd_operator_client::process::shutdown_signal;
@@ -36,8 +35,7 @@ use etcd_operator_node::binary;
 use kube::Client;
 pub use lease::LeaseTimes;
 pub use metrics::Metrics;
-pub use restore::{RestoreReason, restore_id};
-pub use stores::{StoreError, configure_bucket};
+pub use restore::RestoreReason;
 
 use crate::context::Context;
 

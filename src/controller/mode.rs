@@ -22,7 +22,7 @@ pub(crate) fn of(cluster: &EtcdCluster, members: &[EtcdMember]) -> Mode {
         is_seated: member.spec.role == Role::Member,
         has_pod: member.has_pod(),
         is_running: member.is_etcd_running(),
-        knows_later_order: member.is_behind_keeper() || member.is_order_rejected(),
+        is_keeper_ahead: member.is_behind_keeper() || member.is_order_rejected(),
     };
     Mode::of(&Evidence {
         is_self_hosted: cluster.spec.self_hosted.is_some(),

@@ -193,8 +193,11 @@ impl Access {
         if identities.is_empty() {
             let (usable, unusable): (Vec<_>, Vec<_>) =
                 client_certificates(machine).into_iter().partition(Result::is_ok);
-            self.tls_error =
-                unusable.into_iter().find_map(Result::err).filter(|_| usable.is_empty());
+            self.tls_error = unusable
+                .into_iter()
+                .find_map(Result::err)
+                .filter(|_| usable.is_empty())
+                .map(|it| it.to_string());
             identities.extend(usable.into_iter().map(Result::ok).chain([None]));
         }
         // Each member signs its own certificate then, so none can be verified.
@@ -238,11 +241,22 @@ fn trusted(machine: &Machine) -> Vec<u8> {
     Vec::from_iter(own.chain(SYSTEM_CAS.iter().find_map(|path| read(path.into())))).join(&b'\n')
 }
 
+/// Why a certificate or a key with this name cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum FileError {
+    #[error("{0}: {1}")]
+    Read(String, #[source] std::io::Error),
+    #[error("{0}: {1}")]
+    Tls(String, #[source] etcd_operator_tls::TlsError),
+    #[error("{0} has expired")]
+    Expired(String),
+}
+
 /// A certificate and its key, in PEM.
 type Identity = (Vec<u8>, Vec<u8>);
 
 /// The certificates on this machine that etcd may accept from a client, the likeliest first.
-fn client_certificates(machine: &Machine) -> Vec<Result<Identity, String>> {
+fn client_certificates(machine: &Machine) -> Vec<Result<Identity, FileError>> {
     let etcd = machine.etcd.as_ref().map(|etcd| &etcd.program);
     let of_flags = |program: Option<&Program>, cert, key| {
         Some((program?.file(cert)?.path, program?.file(key)?.path))
@@ -271,14 +285,14 @@ fn client_certificates(machine: &Machine) -> Vec<Result<Identity, String>> {
     candidates.iter().map(|(cert, key)| identity(cert, key)).collect()
 }
 
-fn identity(cert: &Path, key: &Path) -> Result<Identity, String> {
+fn identity(cert: &Path, key: &Path) -> Result<Identity, FileError> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
-    let read = |path| std::fs::read(path).map_err(|why| format!("{}: {why}", name(path)));
+    let read = |path| std::fs::read(path).map_err(|why| FileError::Read(name(path), why));
     let (chain, secret) = (read(cert)?, read(key)?);
-    etcd_operator_tls::identity(&chain, &secret).map_err(|why| format!("{}: {why}", name(cert)))?;
+    etcd_operator_tls::identity(&chain, &secret).map_err(|why| FileError::Tls(name(cert), why))?;
     match expiries(&chain).first() {
         Some(end) if Timestamp::from_seconds(*end) <= clock::now() => {
-            Err(format!("{} has expired", name(cert)))
+            Err(FileError::Expired(name(cert)))
         }
         Some(_) | None => Ok((chain, secret)),
     }

@@ -2,7 +2,7 @@
 //!
 //! `local` and `unit` find the etcd on this machine, and `access` its endpoints and credentials.
 //! `cluster`, `peers` and `data` observe the members, and `node`, `faults` and `logs` the machine.
-//! `salvage` brings back the only member of kubeadm.
+//! `repair` takes the steps of `--fix`, and `salvage` brings back the only member of kubeadm.
 
 mod access;
 mod cluster;
@@ -12,6 +12,7 @@ mod local;
 mod logs;
 mod node;
 mod peers;
+mod repair;
 mod salvage;
 mod sample;
 mod unit;
@@ -27,6 +28,7 @@ use etcd_operator_types::MemberId;
 pub use self::access::{Access, AccessError, Given};
 use self::cluster::Cluster;
 use self::local::{Local, Machine};
+pub use self::repair::{RepairError, Repairs, WORK_TIMEOUT};
 pub use self::salvage::{Console, SalvageError};
 
 /// How long the members are watched, at the least and if they sync rarely.

@@ -98,6 +98,11 @@ impl File {
     }
 }
 
+/// A static pod manifest that cannot be read.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}: {1}")]
+pub(crate) struct BadManifest(String, #[source] etcd_operator_node::kubeadm::ManifestError);
+
 impl Machine {
     /// Of several etcds it takes the one with this client port, and prefers one that is running.
     pub(crate) fn inspect(root: &Path, port: Option<u16>) -> Self {
@@ -114,7 +119,8 @@ impl Machine {
         machine.has_kubelet = named("kubelet").next().is_some();
         machine.api_server = (named("kube-apiserver").next().map(Process::program))
             .or_else(|| machine.static_pod("kube-apiserver.yaml").ok()?);
-        let kubeadms = kubeadms.unwrap_or_else(|why| machine.unreadable.replace(why).and(None));
+        let kubeadms =
+            kubeadms.unwrap_or_else(|why| machine.unreadable.replace(why.to_string()).and(None));
         let manifest = kubeadms.as_ref().and_then(|it| it.pod.as_ref());
         machine.is_kubeadms = manifest.is_some_and(Manifest::is_kubeadms);
         let has_stand_in = manifest.is_some_and(Manifest::is_stand_in);
@@ -269,11 +275,12 @@ impl Machine {
         }
     }
 
-    pub(crate) fn static_pod(&self, name: &str) -> Result<Option<Program>, String> {
+    pub(crate) fn static_pod(&self, name: &str) -> Result<Option<Program>, BadManifest> {
         let mut files =
             [STATIC_PODS, STOPPED_PODS, RKE2_PODS].map(|dir| format!("{dir}/{name}")).into_iter();
         let Some(shown) = files.find(|it| self.path(it).exists()) else { return Ok(None) };
-        let pod = Manifest::read(&self.path(&shown)).map_err(|why| format!("{shown}: {why}"))?;
+        let pod =
+            Manifest::read(&self.path(&shown)).map_err(|why| BadManifest(shown.clone(), why))?;
         let program = |pod| Program { pod: Some(pod), ..self.program(shown, Arguments::default()) };
         Ok(pod.map(|pod| program(pod).with_config()))
     }

@@ -1,21 +1,17 @@
 //! What a running relay reports about itself, at `/status` on the port after its own.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use etcd_operator_etcd::http;
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 /// The relay's configuration, in the cluster's directory.
 pub const CONFIG_FILE: &str = "relay.json";
 /// The keeper's copy of an adopted etcd's `--client-crl-file`, among the node's certificates.
 pub const CRL_FILE: &str = "client.crl";
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Another program may listen on that port.
-const LONGEST_RESPONSE: u64 = 64 << 10;
 
 /// A relay's view of etcd and of its clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,13 +80,7 @@ pub async fn fetch(port: u16) -> Option<Status> {
 
 /// The body of one of that relay's pages.
 pub async fn page(port: u16, path: &str) -> Option<String> {
-    let ask = async {
-        let mut stream =
-            TcpStream::connect((Ipv4Addr::LOCALHOST, port.checked_add(1)?)).await.ok()?;
-        stream.write_all(format!("GET {path} HTTP/1.0\r\n\r\n").as_bytes()).await.ok()?;
-        let mut response = String::new();
-        stream.take(LONGEST_RESPONSE).read_to_string(&mut response).await.ok()?;
-        Some(response.split_once("\r\n\r\n")?.1.to_owned())
-    };
-    tokio::time::timeout(TIMEOUT, ask).await.ok().flatten()
+    let url = format!("http://127.0.0.1:{}", port.checked_add(1)?);
+    let response = tokio::time::timeout(TIMEOUT, http::get(&url, None, path)).await.ok()?.ok()?;
+    String::from_utf8(response.body.into()).ok()
 }

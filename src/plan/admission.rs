@@ -72,7 +72,13 @@ impl Admission<'_> {
         match step {
             // etcd checks only the connections between voters.
             Step::AddLearner { .. } => self.voters == 1 || all_for(STRICT_CHECK),
-            Step::RemoveMember { member, .. } if responds(member) => all_for(CONNECTED),
+            // etcd wants the others to be a quorum of those that stay, so from five voters on the newest
+            // need not count. The one that leaves stands for the member that is asked.
+            Step::RemoveMember { member, .. } if responds(member) => {
+                let settled = self.connected.iter().filter(|(_, time)| *time >= CONNECTED);
+                let has_no_learner = self.connected.len() <= self.voters;
+                all_for(CONNECTED) || has_no_learner && settled.count() > 1 + (self.voters - 1) / 2
+            }
             _ => true,
         }
     }

@@ -200,7 +200,7 @@ pub struct NodeEvidence {
     /// Whether etcd is running.
     pub is_running: bool,
     /// Whether the keeper has read a later order than the EtcdMember's, as after a restore.
-    pub knows_later_order: bool,
+    pub is_keeper_ahead: bool,
 }
 
 impl Evidence {
@@ -216,7 +216,7 @@ impl Evidence {
             ));
         }
         let has_etcd = |node: &&NodeEvidence| {
-            node.is_running || if node.is_seated { node.knows_later_order } else { node.has_pod }
+            node.is_running || if node.is_seated { node.is_keeper_ahead } else { node.has_pod }
         };
         let name = &self.nodes.iter().find(has_etcd)?.name;
         Some(format!(

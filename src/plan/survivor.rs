@@ -187,5 +187,15 @@ fn survivor_verdict(
     Verdict { survivor: Some(survivor.node.clone()), complete, because, notes }
 }
 
+/// A lineage above all that this node and the compared nodes know of. Nodes that were retired for
+/// this recovery already know its lineage, so only that of their data counts.
+#[must_use]
+pub fn next_lineage(own: &Report, others: &[Report]) -> u64 {
+    let others = others
+        .iter()
+        .map(|other| if other.is_retired { other.lineage } else { other.known_lineage });
+    others.chain([own.known_lineage, own.lineage]).max().unwrap_or(0).max(1) + 1
+}
+
 #[cfg(test)]
 mod tests;

@@ -17,3 +17,7 @@ pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "etcd-oper
 pub const LEASE: &str = "etcd-operator";
 /// The annotation of an adopted EtcdCluster with the ID of a removed member that is to be replaced.
 pub const REJOIN: &str = "etcd.database.coreos.com/rejoin";
+/// The DaemonSet of the agents.
+pub const AGENT: &str = "etcd-operator-agent";
+/// The ConfigMap with the operator's settings.
+pub const CONFIG_MAP: &str = "etcd-operator";

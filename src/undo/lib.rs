@@ -25,7 +25,7 @@ pub use key::Key;
 pub use meta::Meta;
 pub use object::Object;
 pub use order::in_order;
-pub use query::{Kind, Pattern, Query, Selector};
+pub use query::{Kind, Pattern, Query, Selector, SelectorError};
 pub use resource::{Resource, encode};
 pub use select::{Scope, Selection, candidates, select};
 pub use summary::{Event, Summary, Verb, summarize};

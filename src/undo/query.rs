@@ -109,22 +109,21 @@ impl Selector {
     }
 }
 
-impl FromStr for Selector {
-    type Err = String;
+/// A part of a label selector that cannot be parsed.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is no requirement; use app=web, app!=web, app, !app or 'app in (a,b)'")]
+pub struct SelectorError(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Selector {
+    type Err = SelectorError;
+
+    fn from_str(text: &str) -> Result<Self, SelectorError> {
         let mut is_in_set = false;
         let parts = text.split(|it| {
             is_in_set = it == '(' || is_in_set && it != ')';
             it == ',' && !is_in_set
         });
-        let parse = |part: &str| {
-            requirement(part.trim()).ok_or_else(|| {
-                format!(
-                    "{part:?} is no requirement; use app=web, app!=web, app, !app or 'app in (a,b)'"
-                )
-            })
-        };
+        let parse = |part: &str| requirement(part.trim()).ok_or_else(|| SelectorError(part.into()));
         parts.map(parse).collect::<Result<_, _>>().map(Self)
     }
 }

@@ -60,15 +60,10 @@ impl Moment {
     /// Parses a revision, an RFC 3339 time, a local time with or without a date, or an age.
     ///
     /// # Errors
-    /// When it is none of these, or names no single instant. The text says what to write instead.
-    pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Self, String> {
+    /// When it is none of these, or names no single instant.
+    pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Self, MomentError> {
         let (text, now) = (text.trim(), now.to_jiff().unwrap_or_default());
-        let invalid = || {
-            format!(
-                "{text:?} is not a moment; use a revision, a time such as 10:40, \
-                 \"2026-12-27 10:40\" or 2026-12-27T09:40:00Z, or an age such as 15m"
-            )
-        };
+        let invalid = || MomentError::Invalid(text.into());
         if let Ok(revision) = text.parse::<i64>() {
             return if revision > 0 { Ok(Self::Revision(revision)) } else { Err(invalid()) };
         }
@@ -84,6 +79,21 @@ impl Moment {
     }
 }
 
+/// Why a text is no [`Moment`].
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum MomentError {
+    #[error(
+        "{0:?} is not a moment; use a revision, a time such as 10:40, \"2026-12-27 10:40\" or \
+         2026-12-27T09:40:00Z, or an age such as 15m"
+    )]
+    Invalid(String),
+    #[error("the clocks were changed at {time}; use {earlier} or {later}")]
+    Ambiguous { time: DateTime, earlier: String, later: String },
+    #[error(transparent)]
+    OutOfRange(#[from] jiff::Error),
+}
+
 /// A time without a date is today's, or yesterday's if that is nearer, as shortly after midnight.
 fn civil(text: &str, now: DateTime) -> Option<DateTime> {
     if text.contains('-') {
@@ -95,18 +105,13 @@ fn civil(text: &str, now: DateTime) -> Option<DateTime> {
     if is_far { today.checked_sub(1.day()).ok() } else { Some(today) }
 }
 
-fn local(time: DateTime, zone: &TimeZone) -> Result<jiff::Timestamp, String> {
+fn local(time: DateTime, zone: &TimeZone) -> Result<jiff::Timestamp, MomentError> {
     let both = zone.to_ambiguous_timestamp(time);
-    let (earlier, later) =
-        both.earlier().and_then(|it| Ok((it, both.later()?))).map_err(|it| it.to_string())?;
-    let shown = |it: jiff::Timestamp| it.display_with_offset(zone.to_offset(it));
+    let (earlier, later) = both.earlier().and_then(|it| Ok((it, both.later()?)))?;
+    let shown = |it: jiff::Timestamp| it.display_with_offset(zone.to_offset(it)).to_string();
     match earlier == later {
         true => Ok(earlier),
-        false => Err(format!(
-            "the clocks were changed at {time}; use {} or {}",
-            shown(earlier),
-            shown(later)
-        )),
+        false => Err(MomentError::Ambiguous { time, earlier: shown(earlier), later: shown(later) }),
     }
 }
 
@@ -131,6 +136,7 @@ mod tests {
     fn parse(text: &str) -> Result<Moment, String> {
         let now = Timestamp::parse("2026-12-27T09:00:00Z").unwrap();
         Moment::parse(text, now, &TimeZone::get("Europe/Berlin").unwrap())
+            .map_err(|it| it.to_string())
     }
 
     #[test]

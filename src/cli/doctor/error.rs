@@ -3,10 +3,9 @@
 use std::io;
 use std::path::PathBuf;
 
-use etcd_operator_doctor::{AccessError, SalvageError};
-use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_doctor::{AccessError, RepairError, SalvageError};
 
-use crate::runtime::CommandError;
+use etcd_operator_command::runtime::CommandError;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DoctorError {
@@ -27,9 +26,7 @@ pub(super) enum DoctorError {
     #[error("nothing was changed, because the snapshot failed: {0}; try another --snapshot-dir")]
     Snapshot(#[from] etcd_operator_backup::Error),
     #[error("the repair has stopped: {0}")]
-    Stopped(String),
-    #[error("the repair has stopped: {0}; it is safe to run this again")]
-    Etcd(#[from] EtcdError),
+    Repair(#[from] RepairError),
 }
 
 impl CommandError for DoctorError {

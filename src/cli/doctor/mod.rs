@@ -17,8 +17,8 @@ use self::error::DoctorError;
 use self::fix::FixFlags;
 use self::screen::Report;
 use crate::etcdctl::EtcdctlFlags;
-use crate::output::{Output, say};
-use crate::runtime;
+use etcd_operator_command::output::{Output, say};
+use etcd_operator_command::runtime;
 
 const UNHEALTHY: u8 = 3;
 

@@ -9,7 +9,7 @@ use etcd_operator_plan::diagnosis::{
 use etcd_operator_types::Bytes;
 use serde_json::{Value, json};
 
-use crate::output::{Color, Output, Theme, count, one_line, printable, say, table};
+use etcd_operator_command::output::{Color, Output, Theme, count, one_line, printable, say, table};
 
 const WIDTH: usize = 100;
 

@@ -10,9 +10,9 @@ use etcd_operator_types::url::strict_address;
 
 use super::error::PivotError;
 use super::stage::Goal;
-use crate::default_backup::DefaultBackup;
 use crate::flags::ApiFlags;
-use crate::install::args::is_label;
+use etcd_operator_command::default_backup::DefaultBackup;
+use etcd_operator_install::is_label;
 
 /// Flags of `pivot`.
 #[derive(Args, Clone, Debug)]

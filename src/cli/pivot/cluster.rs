@@ -16,8 +16,9 @@ use serde_json::{Value, json};
 
 use super::args::PivotArgs;
 use super::error::PivotError;
-use super::outcome::{Outcome, is_boot_removed, is_boot_stopped};
-use crate::progress::Follower;
+use super::outcome::{Outcome, is_boot_stopped};
+use etcd_operator_command::progress::Follower;
+use etcd_operator_install::boot_stopper::is_boot_removed;
 
 /// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);

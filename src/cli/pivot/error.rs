@@ -1,6 +1,6 @@
 //! The errors of `pivot`, and their exit codes.
 
-use crate::runtime::CommandError;
+use etcd_operator_command::runtime::CommandError;
 
 /// Why the command could not do its work.
 #[derive(Debug, thiserror::Error)]

@@ -3,7 +3,6 @@
 
 mod args;
 mod boot_command;
-mod boot_stopper;
 mod cluster;
 mod error;
 mod log;
@@ -28,14 +27,13 @@ use etcd_operator_client::clock;
 use etcd_operator_client::process::shutdown_signal;
 use kube::{Api, Client};
 
-use crate::install::pods;
-use crate::progress::screen::{Screen, redraw};
-use crate::runtime;
 pub use args::PivotArgs;
 use boot_command::Program;
-pub use boot_command::{BootCommand, BootCommandError, Verb};
-pub use boot_stopper::BootStopper;
 use error::PivotError;
+use etcd_operator_command::pods;
+use etcd_operator_command::progress::screen::{Screen, redraw};
+use etcd_operator_command::runtime;
+use etcd_operator_install::boot_stopper::BootStopper;
 use outcome::Outcome;
 use reporter::Reporter;
 use stage::Goal;

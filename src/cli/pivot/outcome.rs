@@ -6,10 +6,11 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::EtcdClusterStatus;
 use etcd_operator_api::condition::{ConditionReason, ConditionType, is_true};
 use etcd_operator_client::clock;
+use etcd_operator_install::boot_stopper::is_boot_removed;
 use etcd_operator_types::{HoldReason, PivotPhase};
 
 use super::stage::Goal;
-use crate::progress::BlockTimer;
+use etcd_operator_command::progress::BlockTimer;
 
 /// The outcome of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,12 +143,6 @@ fn grace_period(reason: HoldReason) -> Duration {
         NotEnoughNodes => 30,
         _ => 5,
     })
-}
-
-/// Whether boot etcd has been removed from the member list.
-pub(super) fn is_boot_removed(cluster: &EtcdCluster) -> bool {
-    let pivot = cluster.status.as_ref().and_then(|status| status.pivot.as_ref());
-    pivot.is_some_and(|pivot| pivot.boot_removed.is_some())
 }
 
 /// Whether boot etcd is being stopped or has been removed.

@@ -14,8 +14,8 @@ use super::log::{Log, log_line};
 use super::outcome::Outcome;
 use super::summary;
 use super::view::View;
-use crate::output::{outln, table};
-use crate::progress::screen::Screen;
+use etcd_operator_command::output::{outln, table};
+use etcd_operator_command::progress::screen::Screen;
 
 /// How often an unchanged JSON object or note is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::args::PivotArgs;
 use super::outcome::Outcome;
 use super::stage::Goal;
-use crate::output::duration;
+use etcd_operator_command::output::duration;
 
 /// What the command is about to do.
 pub(super) fn heading(args: &PivotArgs) -> String {

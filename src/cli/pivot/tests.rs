@@ -7,8 +7,8 @@ use super::log::Log;
 use super::stage::Goal;
 use super::view::View;
 use super::*;
-use crate::output::Theme;
-use crate::progress::checklist::Frame;
+use etcd_operator_command::output::Theme;
+use etcd_operator_command::progress::checklist::Frame;
 
 /// From this second on, the status has this phase, this reason and these members.
 ///

@@ -10,10 +10,11 @@ use etcd_operator_client::clock;
 use kube::Api;
 
 use super::args::PivotArgs;
-use super::boot_stopper::{self, BootStopper};
-use super::outcome::{Outcome, OutcomeTracker, is_boot_removed};
+use super::outcome::{Outcome, OutcomeTracker};
 use super::reporter::Reporter;
-use crate::progress::Follower;
+use etcd_operator_command::progress::Follower;
+use etcd_operator_install::boot_stopper::is_boot_removed;
+use etcd_operator_install::boot_stopper::{self, BootStopper};
 
 /// How often the status is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -6,10 +6,10 @@ use etcd_operator_client::clock;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
 use etcd_operator_node::files::sync_parent;
 
-use super::error::RecoverError;
-use super::target::keeper_state;
-use crate::output::outln;
-use crate::progress::Follower;
+use etcd_operator_command::output::outln;
+use etcd_operator_command::progress::Follower;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::target::keeper_state;
 
 /// How long the keeper may take to pick up a request. It polls ten times a second, but may first
 /// have to stop etcd, which takes up to 30 s.

@@ -15,17 +15,19 @@ use etcd_operator_node::files;
 use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_types::inspection::Report;
 
-use super::collect::collect;
-use super::error::RecoverError;
-use super::preconditions::{
+use super::mode;
+use super::request::{RebuildFlags, Request};
+use crate::snapshot::walk;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::outln;
+use etcd_operator_plan::survivor::next_lineage;
+use etcd_operator_recover::collect::collect;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::{
     DB_COPIES, check_others_gone, check_others_stopped, check_quorum_lost, check_space,
 };
-use super::request::{RebuildFlags, Request, next_lineage};
-use super::target::Target;
-use crate::identity::IdentityFlag;
-use crate::mode::Mode;
-use crate::output::outln;
-use crate::snapshot::{To, walk};
+use etcd_operator_recover::target::Target;
 
 /// The size of a segment of etcd's log. etcd does not start without space for one.
 const WAL_SEGMENT_BYTES: u64 = 64 << 20;
@@ -165,7 +167,7 @@ pub(super) async fn check_staged(
 ) -> Result<(), RecoverError> {
     check_space(paths, db_bytes / DB_COPIES)?;
     check_backup_version(&report.etcd_version, snapshot)?;
-    if Mode::of_node(paths, Some(&report.own_endpoint)).is_datastore {
+    if mode::of_node(paths, Some(&report.own_endpoint)).is_datastore {
         has_cluster(snapshot, &report.namespace, &report.cluster, None)?;
     }
     check_others_stopped(paths, report).await

@@ -8,13 +8,14 @@ use etcd_operator_node::disk;
 use etcd_operator_plan::survivor::compare;
 use etcd_operator_types::inspection::Report;
 
-use super::collect::collect;
-use super::error::RecoverError;
-use super::preconditions::{check_others_gone, check_quorum_lost, check_space};
-use super::report::read_reports;
-use super::request::{RebuildFlags, Request, next_lineage};
-use super::target::Target;
-use crate::output::outln;
+use super::request::{RebuildFlags, Request};
+use etcd_operator_command::output::outln;
+use etcd_operator_plan::survivor::next_lineage;
+use etcd_operator_recover::collect::collect;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::{check_others_gone, check_quorum_lost, check_space};
+use etcd_operator_recover::report::read_reports;
+use etcd_operator_recover::target::Target;
 
 #[derive(Args)]
 pub(super) struct FromSurvivor {

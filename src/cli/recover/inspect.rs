@@ -7,13 +7,13 @@ use clap::Args;
 use etcd_operator_plan::survivor::compare;
 use etcd_operator_types::inspection::{Data, Report};
 
-use super::certificates;
-use super::collect::collect;
-use super::error::RecoverError;
-use super::report::read_reports;
-use super::target::Target;
-use crate::output::{Format, Output, outln, table};
-use crate::runtime::{block_on, fail};
+use etcd_operator_command::output::{Format, Output, outln, table};
+use etcd_operator_command::runtime::{block_on, fail};
+use etcd_operator_recover::certificates;
+use etcd_operator_recover::collect::collect;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::report::read_reports;
+use etcd_operator_recover::target::Target;
 
 #[derive(Args)]
 pub(super) struct Inspect {

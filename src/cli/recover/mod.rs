@@ -2,29 +2,24 @@
 //! node's files, queries the members, and writes a request for the keeper to carry out. It needs no
 //! agent.
 
-mod certificates;
-mod collect;
-mod error;
 mod follow;
 mod from_salvage;
 mod from_snapshot;
 mod from_survivor;
 mod inspect;
-mod preconditions;
+mod mode;
 mod renew_certs;
-mod report;
 mod request;
 mod retire;
-mod secret;
 mod status;
-mod target;
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 
-use crate::runtime::{block_on, exit_code};
-pub(crate) use target::host_name;
+use crate::snapshot::SnapshotError;
+use etcd_operator_command::runtime::{block_on, exit_code};
+use etcd_operator_recover::error::RecoverError;
 
 /// `etcd-operator recover …`.
 #[derive(Args)]
@@ -83,5 +78,11 @@ pub fn main(args: RecoverArgs) -> ExitCode {
         RecoverCommand::RenewCerts(args) => exit_code(args.run()),
         RecoverCommand::Resume(args) => block_on(args.run()),
         RecoverCommand::Status(args) => exit_code(args.run()),
+    }
+}
+
+impl From<SnapshotError> for RecoverError {
+    fn from(error: SnapshotError) -> Self {
+        Self::Snapshot(Box::new(error))
     }
 }

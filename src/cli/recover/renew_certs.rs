@@ -14,13 +14,13 @@ use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::strict_address;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::certificates::{CA, LEAVES, check, expiry};
-use super::collect::DB_FILE;
-use super::error::RecoverError;
-use super::secret;
-use super::target::{Target, keeper_state};
-use crate::mode::Mode;
-use crate::output::outln;
+use super::mode;
+use etcd_operator_command::output::outln;
+use etcd_operator_recover::certificates::{CA, LEAVES, check, expiry};
+use etcd_operator_recover::collect::DB_FILE;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::secret;
+use etcd_operator_recover::target::{Target, keeper_state};
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
     cluster has quorum, only while all other members are healthy: crictl stop $(crictl ps -q --name \
@@ -80,7 +80,7 @@ struct Addresses {
 impl RenewCerts {
     pub(super) fn run(self) -> Result<(), RecoverError> {
         let (paths, node) = (self.target.paths(), self.target.node_name());
-        if !Mode::of_node(&paths, None).manages_certificates {
+        if !mode::of_node(&paths, None).manages_certificates {
             return Err(RecoverError::KubeadmCertificates);
         }
         let (order, peers) = member(&paths)?;

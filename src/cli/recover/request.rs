@@ -8,12 +8,12 @@ use etcd_operator_node::files::{read, write};
 use etcd_operator_node::{ARCHIVE_LIMIT, disk};
 use etcd_operator_types::inspection::Report;
 
-use super::error::RecoverError;
 use super::follow::follow;
-use super::preconditions::check_recovered_once;
-use super::target::keeper_state;
-use crate::mode::keeper_runs_member;
-use crate::output::outln;
+use super::mode::keeper_runs_member;
+use etcd_operator_command::output::outln;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::check_recovered_once;
+use etcd_operator_recover::target::keeper_state;
 
 /// The flags of the commands that rebuild the cluster.
 #[derive(Args)]
@@ -158,34 +158,5 @@ fn recovery(id_prefix: &str, lineage: u64, from: Source) -> Recovery {
         restored: Vec::new(),
         boot_id: boot_id(),
         requested_at: clock::now(),
-    }
-}
-
-/// A lineage above all that this node and the compared nodes know of. Nodes that were retired for
-/// this recovery already know its lineage, so only that of their data counts.
-pub(super) fn next_lineage(own: &Report, others: &[Report]) -> u64 {
-    let others = others
-        .iter()
-        .map(|other| if other.is_retired { other.lineage } else { other.known_lineage });
-    others.chain([own.known_lineage, own.lineage]).max().unwrap_or(0).max(1) + 1
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_new_lineage_is_above_all_known_ones_except_those_of_retired_nodes() {
-        let report = |lineage, known_lineage, is_retired| Report {
-            lineage,
-            known_lineage,
-            is_retired,
-            ..Report::default()
-        };
-        assert_eq!(next_lineage(&report(1, 1, false), &[]), 2);
-        assert_eq!(next_lineage(&report(0, 0, false), &[]), 2);
-        assert_eq!(next_lineage(&report(1, 1, false), &[report(1, 2, true)]), 2);
-        assert_eq!(next_lineage(&report(1, 1, false), &[report(1, 2, false)]), 3);
-        assert_eq!(next_lineage(&report(1, 2, true), &[]), 3);
     }
 }

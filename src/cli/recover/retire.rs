@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::collect::collect;
-use super::error::RecoverError;
-use super::preconditions::check_quorum_lost;
 use super::request::Request;
-use super::target::Target;
-use crate::output::outln;
+use etcd_operator_command::output::outln;
+use etcd_operator_recover::collect::collect;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::check_quorum_lost;
+use etcd_operator_recover::target::Target;
 
 #[derive(Args)]
 pub(super) struct Retire {

@@ -9,11 +9,11 @@ use etcd_operator_node::files::read;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::certificates;
-use super::error::RecoverError;
 use super::follow::{describe, follow, is_recorded, wait_until_serving};
-use super::target::{Target, keeper_state};
-use crate::output::{Format, Output, outln};
+use etcd_operator_command::output::{Format, Output, outln};
+use etcd_operator_recover::certificates;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::target::{Target, keeper_state};
 
 #[derive(Args)]
 pub(super) struct Resume {

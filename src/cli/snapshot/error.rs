@@ -53,7 +53,7 @@ pub(crate) enum SnapshotError {
     TerminalClosed,
 }
 
-impl crate::runtime::CommandError for SnapshotError {
+impl etcd_operator_command::runtime::CommandError for SnapshotError {
     fn exit_code(&self) -> u8 {
         1
     }

@@ -6,10 +6,10 @@ use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, counted, write_plain};
 
 use super::error::SnapshotError;
-use super::moment::To;
 use super::read::{open, parent, with_bar};
-use crate::identity::IdentityFlag;
-use crate::output::outln;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::outln;
 
 /// Enough free space for the next log segment of an etcd on the same disk.
 pub(super) const RESERVE_BYTES: u64 = 128 << 20;

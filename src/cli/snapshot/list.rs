@@ -7,9 +7,9 @@ use etcd_operator_backup::Store;
 use etcd_operator_backup::history::{Catalog, local_zone};
 
 use super::error::SnapshotError;
-use super::moment::warn;
 use super::rows::{Row, print};
-use crate::output::{Format, errln};
+use etcd_operator_command::moment::warn;
+use etcd_operator_command::output::{Format, errln};
 
 #[derive(Args)]
 pub(super) struct List {

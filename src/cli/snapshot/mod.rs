@@ -4,7 +4,6 @@
 mod error;
 mod get;
 mod list;
-mod moment;
 mod read;
 mod restore;
 mod rows;
@@ -18,10 +17,9 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 
 pub(crate) use self::error::SnapshotError;
-pub(crate) use self::moment::{To, parse_moment};
 pub(crate) use self::read::{walk, with_bar};
 pub(crate) use self::salvage::unpack_newest;
-use crate::runtime::{block_on, command};
+use etcd_operator_command::runtime::{block_on, command};
 
 /// `etcd-operator snapshot …`.
 #[derive(Args)]

@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressDrawTarget};
 use tokio::fs::File;
 
 use super::error::SnapshotError;
-use crate::output::{size, style};
+use etcd_operator_command::output::{size, style};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);

@@ -10,10 +10,10 @@ use etcd_operator_etcd::db::{Db, DbError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
-use super::moment::To;
 use super::read::{open, parent, walk, with_bar};
-use crate::identity::IdentityFlag;
-use crate::output::{errln, outln, size};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::{errln, outln, size};
 
 #[derive(Args)]
 pub(super) struct Restore {

@@ -5,7 +5,7 @@ use std::path::Path;
 use etcd_operator_backup::{Backup, Manifest, Verified};
 use serde_json::{Value, json};
 
-use crate::output::{Format, Output, outln, size, table};
+use etcd_operator_command::output::{Format, Output, outln, size, table};
 
 /// A backup or snapshot.
 pub(super) struct Row {

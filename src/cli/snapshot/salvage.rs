@@ -10,9 +10,9 @@ use etcd_operator_salvage::{Input, salvage};
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::parent;
-use crate::identity::IdentityFlag;
-use crate::links::DAMAGED_DATA;
-use crate::output::{Format, Output, outln, printable};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::links::DAMAGED_DATA;
+use etcd_operator_command::output::{Format, Output, outln, printable};
 
 const PARTIAL: u8 = 3;
 

@@ -18,7 +18,7 @@ use super::error::SnapshotError;
 use super::read::with_bar;
 use super::rows::{Row, print};
 use crate::etcdctl::EtcdctlFlags;
-use crate::output::{Format, errln};
+use etcd_operator_command::output::{Format, errln};
 
 /// Effectively no limit; the user can interrupt it.
 const TIMEOUT: Duration = Duration::from_secs(86_400);

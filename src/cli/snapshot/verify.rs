@@ -14,12 +14,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
-use super::moment::warn;
 use super::read::{open, walk, with_bar};
 use super::rows::{Row, print};
 use super::usage::PACKED;
-use crate::identity::IdentityFlag;
-use crate::output::{Format, errln};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::warn;
+use etcd_operator_command::output::{Format, errln};
 
 #[derive(Args)]
 pub(super) struct Verify {

@@ -16,7 +16,7 @@ use etcd_operator_types::{NodeName, Timestamp};
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
 
-use super::status::{BackupReason, Failure};
+use super::status::Failure;
 use super::{Watched, apply, observe};
 use crate::context::Context;
 use crate::error::Result;
@@ -24,6 +24,7 @@ use crate::nodes;
 use crate::objects::{MemberExt as _, clusters, list_readable, members};
 use crate::recorders::Config;
 use crate::stores::{self, StoreError};
+use etcd_operator_api::backup::BackupReason;
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 

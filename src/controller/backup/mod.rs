@@ -20,7 +20,6 @@ use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;
 use kube::runtime::controller::{Action, Controller};
 use kube::runtime::reflector::ObjectRef;
-pub use status::BackupReason;
 use tracing::Instrument as _;
 
 use crate::context::Context;

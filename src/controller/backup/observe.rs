@@ -12,10 +12,11 @@ use etcd_operator_plan::backup::{drill, run, schedule};
 use etcd_operator_types::{NodeName, Timestamp, url};
 use kube::ResourceExt as _;
 
-use super::status::{BackupReason, Failure, Outcome};
+use super::status::{Failure, Outcome};
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{MemberExt as _, backups, list_readable};
+use etcd_operator_api::backup::BackupReason;
 
 /// The default of `spec.backupPolicy.timeoutInSecond`.
 const DEFAULT_TIMEOUT_SECONDS: i64 = 600;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::fmt;
 
+use etcd_operator_api::backup::BackupReason;
 use etcd_operator_api::backup::{Copy, Drill, Recording, Run};
 use etcd_operator_api::condition::{self, Condition};
 use etcd_operator_api::member::BackupReport;
@@ -15,7 +16,7 @@ use etcd_operator_types::{NodeName, Timestamp};
 use kube::api::PostParams;
 use kube::runtime::events::{Event, EventType};
 use kube::{Resource as _, ResourceExt as _};
-use strum::{Display, EnumString, VariantArray};
+use strum::Display;
 
 use crate::context::Context;
 use crate::error::{Result, api_error};
@@ -24,26 +25,6 @@ use crate::uploads::UploadResult;
 
 /// The longest message in a status or an Event.
 const MESSAGE_CHARS: usize = 1024;
-
-/// The reasons in an EtcdBackup's status, in addition to [`FailureReason`]. Each is described in
-/// `docs/runbooks/reasons.md`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Display, EnumString, VariantArray)]
-pub enum BackupReason {
-    /// All requested copies were taken and verified.
-    Verified,
-    /// Fewer copies were taken than requested.
-    FewerCopies,
-    /// The schedule cannot be parsed.
-    ScheduleInvalid,
-    /// The EtcdCluster does not exist.
-    ClusterNotFound,
-    /// The cluster has no healthy voter.
-    NoHealthyMember,
-    /// An agent did not respond.
-    AgentSilent,
-    /// A continuous backup is suspended.
-    Suspended,
-}
 
 /// Any reason in the status, by its origin.
 #[derive(Clone, Debug, Display)]

@@ -1,6 +1,7 @@
 //! Records a restore in the EtcdCluster's status, and makes its requests to the node.
 
 use etcd_operator_api::member::{RemoteBackup, RestoreRequest};
+use etcd_operator_api::restore::restore_id;
 use etcd_operator_api::restore::{ANOTHER_CLUSTER, Restore};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember, EtcdMemberSpec, EtcdRestore};
 use etcd_operator_client::clock;
@@ -20,7 +21,7 @@ pub(super) async fn reject(
     restore: &EtcdRestore,
     cluster: &EtcdCluster,
 ) -> Result<()> {
-    let id = history::restore_id(restore);
+    let id = restore_id(restore);
     edit_status(context, cluster, |status| history::remember(status, [id])).await
 }
 
@@ -36,7 +37,7 @@ pub(super) async fn activate(
     // The node may have requests from a cancelled restore, or from a restored datastore.
     withdraw_requests(context, cluster, &node).await?;
     let (name, uid) = (restore.name_any(), restore.uid().unwrap_or_default());
-    let active = Restore { name, uid, id: history::restore_id(restore), node, path, proven: false };
+    let active = Restore { name, uid, id: restore_id(restore), node, path, proven: false };
     edit_status(context, cluster, |status| status.restore = Some(active)).await
 }
 

@@ -2,24 +2,14 @@
 //!
 //! They are kept in the EtcdCluster's status, and in the lineage record in etcd.
 
+use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::restore::PREFIX;
-use etcd_operator_api::{EtcdClusterStatus, EtcdRestore};
-use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_node::lineage::Record;
-use kube::ResourceExt as _;
-use sha2::{Digest as _, Sha256};
 
 /// How many abandoned restores are remembered.
 const MAX_ABANDONED: usize = 50;
 /// The prefix of an abandoned restore's ID in the lineage record.
 const ABANDONED: &str = "not-";
-
-/// The ID of a restore. It depends on the name and the spec, which are carried out only once.
-#[must_use]
-pub fn restore_id(restore: &EtcdRestore) -> String {
-    let spec = serde_json::to_vec(&restore.spec).unwrap_or_default();
-    format!("{PREFIX}{}-{:.8}", restore.name_any(), hex(&Sha256::digest(spec)))
-}
 
 /// Records restores as abandoned, unless they were carried out.
 pub(crate) fn remember(
@@ -53,6 +43,9 @@ pub(crate) fn recall(status: &mut EtcdClusterStatus, record: &Record) {
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+
+    use etcd_operator_api::EtcdRestore;
+    use etcd_operator_api::restore::restore_id;
 
     use super::*;
 

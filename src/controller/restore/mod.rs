@@ -13,7 +13,6 @@ use etcd_operator_api::EtcdRestore;
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
 use futures::StreamExt as _;
-pub use history::restore_id;
 pub(crate) use history::{recall, remember};
 use kube::ResourceExt as _;
 use kube::core::DeserializeGuard;

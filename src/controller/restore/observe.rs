@@ -16,13 +16,13 @@ use etcd_operator_plan::backup::restore::{self as plan, Identity, Location, Prev
 use etcd_operator_types::{NodeName, RestorePhase, Timestamp};
 use kube::ResourceExt as _;
 
-use super::history::restore_id;
 use super::status;
 use crate::context::Context;
 use crate::error::{Result, api_error};
 use crate::mode;
 use crate::objects::Request;
 use crate::stores::{self, StoreError};
+use etcd_operator_api::restore::restore_id;
 
 /// Copies that stopped together end within this time of each other.
 const SAME_END: Duration = Duration::from_secs(10);

@@ -8,13 +8,13 @@ use etcd_operator_client::clock;
 use etcd_operator_plan::backup::restore::{Action, Failure, Pending, Step, choose};
 use kube::ResourceExt as _;
 
-use super::history::restore_id;
 use super::status::{POLL, Status};
 use super::{apply, observe, status};
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{clusters, list_readable, members};
 use crate::stores;
+use etcd_operator_api::restore::restore_id;
 
 /// The time for clients to read the announcement. `kubectl etcd restore` polls twice a second.
 const ANNOUNCEMENT: Duration = Duration::from_secs(3);

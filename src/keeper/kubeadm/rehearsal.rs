@@ -13,6 +13,16 @@ use super::runner::kubeadm_state;
 use crate::keeper::Keeper;
 use crate::process::version;
 
+#[derive(Debug, thiserror::Error)]
+enum EtcdFails {
+    #[error(transparent)]
+    Version(#[from] version::VersionError),
+    #[error(transparent)]
+    PeerUrl(#[from] etcd_operator_node::render::PeerUrlDiffers),
+    #[error("{0}; correct etcd.yaml or spec.etcd")]
+    Flags(#[source] version::VersionError),
+}
+
 impl Kubeadm {
     /// Records in the state what would make a takeover fail.
     pub(super) async fn rehearse(&mut self, keeper: &mut Keeper) {
@@ -30,17 +40,15 @@ impl Kubeadm {
     }
 
     /// Runs the image's etcd with the member's flags, which it checks before it prints its version.
-    async fn try_etcd(&mut self, keeper: &mut Keeper) -> Result<(), String> {
-        let version = version::supported(keeper.version.clone(), &keeper.args.etcd).await;
-        let version = version.map_err(|error| error.to_string())?;
+    async fn try_etcd(&mut self, keeper: &mut Keeper) -> Result<(), EtcdFails> {
+        let version = version::supported(keeper.version.clone(), &keeper.args.etcd).await?;
         // The version shows that the image runs, which the controller needs to know first.
         keeper.record_version(&version);
         let Some(order) = &keeper.order else { return Ok(()) };
-        let flags = self.flags(order, &version, &Start::Data(InitialCheck::On), 0);
-        let flags = flags.map_err(|error| error.to_string())?;
+        let flags = self.flags(order, &version, &Start::Data(InitialCheck::On), 0)?;
         if self.accepted_flags != flags {
             let tried = version::query_with(&keeper.args.etcd, flags.clone()).await;
-            tried.map_err(|error| format!("{error}; correct etcd.yaml or spec.etcd"))?;
+            tried.map_err(EtcdFails::Flags)?;
             self.accepted_flags = flags;
         }
         Ok(())

@@ -1,15 +1,13 @@
 //! Queries etcd's `/readyz`, over plain HTTP on loopback.
 
 use std::io::ErrorKind;
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_etcd::http::{self, HttpError, Response};
 use etcd_operator_node::contract::{Order, Paths};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio::task::AbortHandle;
 
 use crate::clock::sleep;
@@ -36,13 +34,15 @@ impl Target {
 
     async fn query(&self, path: &str) -> bool {
         match (get(self.metrics_port, path).await, &self.fallback) {
-            (Err(error), Some((url, pki))) if error.kind() == ErrorKind::ConnectionRefused => {
+            (Err(HttpError::Io(error)), Some((url, pki)))
+                if error.kind() == ErrorKind::ConnectionRefused =>
+            {
                 let Ok(tls) = Tls::read(pki) else { return false };
                 let Ok(client) = EtcdClient::new(url, &tls).await else { return false };
                 // Like `/readyz`, this is a linearizable read.
                 client.member_list(TIMEOUT).await.is_ok()
             }
-            (response, _) => response.is_ok_and(|it| it.starts_with(b"HTTP/1.0 200")),
+            (response, _) => response.is_ok_and(|it| it.status.is_success()),
         }
     }
 }
@@ -104,15 +104,9 @@ pub async fn is_ready(target: impl Into<Target>, check: Check) -> bool {
 /// etcd's metrics, unless they take longer than `timeout`.
 pub async fn metrics(port: u16, timeout: Duration) -> Option<String> {
     let response = tokio::time::timeout(timeout, get(port, "/metrics")).await.ok()?.ok()?;
-    Some(String::from_utf8_lossy(&response).into_owned())
+    Some(String::from_utf8_lossy(&response.body).into_owned())
 }
 
-/// With HTTP/1.0, the body is not split into chunks.
-async fn get(port: u16, path: &str) -> std::io::Result<Vec<u8>> {
-    let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).await?;
-    let request = format!("GET {path} HTTP/1.0\r\nHost: localhost\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut response = Vec::new();
-    stream.take(1 << 20).read_to_end(&mut response).await?;
-    Ok(response)
+async fn get(port: u16, path: &str) -> Result<Response, HttpError> {
+    http::get(&format!("http://127.0.0.1:{port}"), None, path).await
 }

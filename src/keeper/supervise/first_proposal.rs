@@ -39,7 +39,9 @@ impl FirstProposal {
         let asked = instant();
         let metrics = readiness::metrics(running.order.etcd.metrics_port, FRESH).await;
         let seems_lost = metrics.is_some_and(|it| is_lost(&it)) && asked.elapsed() < FRESH;
-        if !(std::mem::replace(&mut self.seemed_lost, seems_lost) && seems_lost) {
+        let is_confirmed = seems_lost && self.seemed_lost;
+        self.seemed_lost = seems_lost;
+        if !is_confirmed {
             return Continue(());
         }
         tracing::info!("restarting the learner, whose first proposal came back inside a snapshot");

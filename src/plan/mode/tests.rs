@@ -32,14 +32,14 @@ fn an_etcd_of_an_earlier_cluster_makes_the_mode_unclear() {
     let empty = || NodeEvidence { name: "cp1".into(), ..NodeEvidence::default() };
     let seated = || NodeEvidence { is_seated: true, has_pod: true, ..empty() };
     let on = |node| Evidence { nodes: vec![node], ..Evidence::default() };
-    for node in [empty(), seated(), NodeEvidence { knows_later_order: true, ..empty() }] {
+    for node in [empty(), seated(), NodeEvidence { is_keeper_ahead: true, ..empty() }] {
         assert_eq!(Mode::of(&on(node)), Mode::STANDALONE);
     }
     for node in [
         NodeEvidence { has_pod: true, ..empty() },
         NodeEvidence { is_running: true, ..empty() },
         NodeEvidence { is_running: true, ..seated() },
-        NodeEvidence { knows_later_order: true, ..seated() },
+        NodeEvidence { is_keeper_ahead: true, ..seated() },
     ] {
         assert_contains(unclear(&on(node.clone())), "node cp1");
         assert_contains(unclear(&on(node)), "spec.selfHosted");

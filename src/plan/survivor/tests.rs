@@ -206,3 +206,18 @@ fn reports_that_do_not_belong_together_are_refused() {
         compare(&[report("cp1", 5, 1), report("cp1", 5, 2)]).because.contains("two reports of cp1")
     );
 }
+
+#[test]
+fn the_new_lineage_is_above_all_known_ones_except_those_of_retired_nodes() {
+    let report = |lineage, known_lineage, is_retired| Report {
+        lineage,
+        known_lineage,
+        is_retired,
+        ..Report::default()
+    };
+    assert_eq!(next_lineage(&report(1, 1, false), &[]), 2);
+    assert_eq!(next_lineage(&report(0, 0, false), &[]), 2);
+    assert_eq!(next_lineage(&report(1, 1, false), &[report(1, 2, true)]), 2);
+    assert_eq!(next_lineage(&report(1, 1, false), &[report(1, 2, false)]), 3);
+    assert_eq!(next_lineage(&report(1, 2, true), &[]), 3);
+}

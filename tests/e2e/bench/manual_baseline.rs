@@ -1,5 +1,5 @@
 //! Compares the operator with the manual procedure in the same run: scaling under 1,000 writes/s,
-//! and replacing wiped disks of 1 GB.
+//! and replacing wiped disks of 1 GB. `TIMELINE=1` runs only the operator, and prints its logs.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -27,6 +27,10 @@ enum Actor {
 }
 
 impl Actor {
+    fn all() -> Vec<Self> {
+        if wants_timeline() { vec![Actor::Operator] } else { vec![Actor::Manual, Actor::Operator] }
+    }
+
     /// The relay comes with the operator, unless make has `BED_RELAY=off`.
     fn fixture(self, nodes: u8) -> Fixture {
         match self {
@@ -66,9 +70,14 @@ impl Actor {
     }
 }
 
+fn wants_timeline() -> bool {
+    std::env::var_os("TIMELINE").is_some()
+}
+
 /// Runs `act` under `rate` API writes per second. Failed writes are counted for the comparison and
 /// do not fail the run.
 fn measured(fixture: &Fixture, rate: u32, act: impl FnOnce()) -> Verdict {
+    let started = jiff::Timestamp::now();
     let verdict = fixture.under_witness(
         None,
         |options| {
@@ -77,6 +86,9 @@ fn measured(fixture: &Fixture, rate: u32, act: impl FnOnce()) -> Verdict {
         },
         act,
     );
+    if wants_timeline() {
+        println!("{}", fixture.timeline(&started.to_string()));
+    }
     let log = |node| {
         ["etcd-by-hand", "etcd-kube-etcd"]
             .map(|pod| fixture.pod_log(&node, pod, UNIX_EPOCH))
@@ -104,7 +116,7 @@ fn print_result(actor: Actor, what: &str, took: Duration, verdict: &Verdict) {
 #[test]
 #[ignore = "needs a test bed"]
 fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
-    let [by_hand, operator] = [Actor::Manual, Actor::Operator].map(|actor| {
+    let failed = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(5);
         actor.pivot(&fixture, 1);
         let mut took = Duration::ZERO;
@@ -136,13 +148,14 @@ fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
         );
         verdict.writes.failed as u64 + failed
     });
+    let [by_hand, operator] = Vec::from_iter(failed)[..] else { return };
     assert!(operator <= by_hand, "{operator} writes failed, and {by_hand} by hand");
 }
 
 #[test]
 #[ignore = "needs a test bed"]
 fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
-    let [by_hand, operator] = [Actor::Manual, Actor::Operator].map(|actor| {
+    let timings = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(3);
         actor.pivot(&fixture, 3);
         let first = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
@@ -159,11 +172,9 @@ fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
             ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
         let timings = [(follower.to_owned(), "follower"), (leader, "leader")]
             .map(|(node, role)| replace_wiped_disk(actor, &fixture, &node, role));
-        if actor == Actor::Operator {
-            power_cut(&fixture);
-        }
         timings
     });
+    let [by_hand, operator] = Vec::from_iter(timings)[..] else { return };
     for ((role, human_took, human_ms), (_, took, ms)) in by_hand.into_iter().zip(operator) {
         let failing = if human_ms > 0.0 {
             format!("{:.2}", ms / human_ms)
@@ -212,23 +223,4 @@ fn replace_wiped_disk<'a>(
     assert_eq!(fixture.members().len(), 3);
     print_result(actor, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
     (role, took.as_secs_f64(), verdict.writes.failing_ms)
-}
-
-/// A node that loses power fails the requests in flight, and those sent to it until its clients
-/// notice.
-fn power_cut(fixture: &Fixture) {
-    let leader = fixture.leader();
-    // The API server runs on cp1.
-    let node = fixture.bed.options().node(if leader == "cp2" { "cp2" } else { "cp3" }).unwrap();
-    let verdict = measured(fixture, 50, || {
-        fixture.bed.power_cut(std::slice::from_ref(&node)).unwrap();
-        std::thread::sleep(Duration::from_secs(30));
-    });
-    let role = if node.name == leader { "leader" } else { "follower" };
-    print_result(
-        Actor::Operator,
-        &format!("the node of a {role} without power"),
-        Duration::from_secs(30),
-        &verdict,
-    );
 }

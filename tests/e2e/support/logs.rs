@@ -40,6 +40,30 @@ impl Fixture {
         logs.iter().map(|(_, log)| std::fs::read_to_string(log).unwrap_or_default()).collect()
     }
 
+    /// What the operator's pods and its members have logged after an RFC 3339 time, in order.
+    #[must_use]
+    pub fn timeline(&self, since: &str) -> String {
+        let children = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let mut lines = Vec::new();
+        for node in self.bed.options().all() {
+            let pods = children(self.bed.layout.disk(&node, "var/log/pods"));
+            let ours = pods.filter(|it| it.file_name().to_string_lossy().contains("etcd"));
+            for container in ours.flat_map(|pod| children(pod.path())) {
+                let name = container.file_name().to_string_lossy().into_owned();
+                for file in children(container.path()) {
+                    let text = std::fs::read_to_string(file.path()).unwrap_or_default();
+                    let new =
+                        text.lines().filter_map(|it| it.split_once(' ')).filter(|it| it.0 > since);
+                    lines.extend(
+                        new.map(|(time, it)| format!("{time:.23} {} {name} {it}", node.name)),
+                    );
+                }
+            }
+        }
+        lines.sort();
+        lines.join("\n")
+    }
+
     /// etcd's latest log lines about slow disks, late heartbeats and leader changes. They show
     /// whether the test machine stalled.
     pub(super) fn stall_warnings(&self, since: SystemTime) -> Vec<String> {

@@ -405,7 +405,7 @@ fn restore_waits_until_the_restored_data_drops_its_object(admin: &User) {
     wait_for_text("the progress", progress, |text| {
         text.contains("Restoring: the data is replaced")
     });
-    let id = etcd_operator_controller::restore_id(&serde_json::from_str(&object).unwrap());
+    let id = etcd_operator_api::restore::restore_id(&serde_json::from_str(&object).unwrap());
     admin.set_status(&["etcd", "c"], &json!({"restored": [id]}));
     admin.api.ok(&["delete", "etcdrestore", &name, "-n", NAMESPACE], None);
     let (code, out, _) = outcome(command.wait_with_output().unwrap());

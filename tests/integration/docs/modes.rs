@@ -35,9 +35,9 @@ const EXCEPTIONS: [(&str, &str); 14] = [
     ("src/node/contract/paths.rs", "implements the layouts of the data directory"),
     ("src/node/disk.rs", "implements the layouts of the data directory"),
     ("src/keeper/start/table.rs", "has the layout as one of its facts"),
-    ("src/cli/recover/collect.rs", "reads a disk in either layout"),
-    ("src/cli/install/installed.rs", "mirrors the admission policy"),
-    ("src/cli/kubectl/status/notices.rs", "prints boot etcd's endpoint"),
+    ("src/recover/collect.rs", "reads a disk in either layout"),
+    ("src/install/installed.rs", "mirrors the admission policy"),
+    ("src/plugin/status/notices.rs", "prints boot etcd's endpoint"),
     ("src/pki/inspect.rs", "reads the certificates that kubeadm nodes report"),
 ];
 

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use etcd_operator_agent::ProblemReason;
+use etcd_operator_api::backup::BackupReason;
 use etcd_operator_api::condition::ConditionReason;
 use etcd_operator_backup::FailureReason;
-use etcd_operator_controller::{BackupReason, RestoreReason};
+use etcd_operator_controller::RestoreReason;
 use etcd_operator_plan::Step;
 use etcd_operator_types::{HoldReason, KeeperReason, PivotPhase, WaitFor};
 use strum::VariantArray;
@@ -31,7 +32,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
             "Recovered",
         ],
     ),
-    ("src/cli/kubectl", &["RecorderUnknown", "UnderWay"]),
+    ("src/plugin", &["RecorderUnknown", "UnderWay"]),
 ];
 
 /// The kinds of the steps that are reported as Events.

@@ -34,7 +34,7 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("metric-label-verb", "src/client", r#"=> "{}""#),
     ("node-file", "src/agent", r#""{}""#),
     ("object-name", "src", r#""{}""#),
-    ("plugin-reason", "src/cli/kubectl", r#""{}""#),
+    ("plugin-reason", "src/plugin", r#""{}""#),
     ("preflight-check", "src/agent", r#""{}""#),
     ("relay-metric", "src/relay", r#""{}""#),
     ("relay-metric-label", "src/relay", r#""{}""#),

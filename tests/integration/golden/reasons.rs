@@ -1,10 +1,11 @@
 //! Reasons, steps and decisions whose wire names derive from Rust enums.
 
 use etcd_operator_agent::ProblemReason;
+use etcd_operator_api::backup::BackupReason;
 use etcd_operator_api::boot_command::CommandStep;
 use etcd_operator_api::condition::ConditionReason;
 use etcd_operator_backup::FailureReason;
-use etcd_operator_controller::{BackupReason, RestoreReason};
+use etcd_operator_controller::RestoreReason;
 use etcd_operator_keeper::Decision;
 use etcd_operator_plan::diagnosis::Problem;
 use etcd_operator_plan::{Removal, RemovalCause, Restart, Step};

@@ -6,8 +6,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use etcd_operator::pivot::{BootCommand, BootCommandError, BootStopper, Verb};
 use etcd_operator_client::clock;
+use etcd_operator_install::boot_stopper::{BootCommand, BootCommandError, BootStopper, Verb};
 use futures::future::BoxFuture;
 use kube::{Api, Client};
 

@@ -27,6 +27,28 @@ const FAILURES: u32 = 3;
 /// The number of connections that are timed. The fastest one is the least affected by other load.
 const SAMPLES: usize = 5;
 
+/// What would make a takeover fail, and the remedy.
+#[derive(Debug, thiserror::Error)]
+enum Finding {
+    #[error("cannot read {0}: {1}")]
+    File(PathBuf, #[source] std::io::Error),
+    #[error(
+        "kubeadm's etcd takes no new connection with the API server's {0} ({1}); check it with \
+         `kubeadm certs check-expiration`, because any restart of etcd would cut the API server off"
+    )]
+    Member(PathBuf, #[source] EtcdError),
+    #[error(
+        "the relay does not serve a client with the API server's {0}, although etcd does ({1}); \
+         see the relay's log"
+    )]
+    Relay(PathBuf, #[source] EtcdError),
+    #[error(
+        "kubeadm's etcd takes no new connection with its own peer certificate ({0}); check it with \
+         `kubeadm certs check-expiration`"
+    )]
+    Peer(#[source] EtcdError),
+}
+
 /// The command-line arguments of a rehearsal.
 #[derive(Clone, Debug)]
 pub struct RehearsalArgs {
@@ -101,9 +123,11 @@ async fn rehearse_once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> 
             let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
             report.reconnect_seconds = connect_time.saturating_mul(count).as_secs() / cores;
         }
-        Err(finding) => report.findings.push(finding),
+        Err(finding) => report.findings.push(finding.to_string()),
     }
-    report.findings.extend(check_as_peer(&paths.pki(), &member).await.err());
+    report
+        .findings
+        .extend(check_as_peer(&paths.pki(), &member).await.err().map(|it| it.to_string()));
     report
 }
 
@@ -112,17 +136,10 @@ async fn check_as_api_server(
     args: &RehearsalArgs,
     member: &str,
     relay: &str,
-) -> Result<Duration, String> {
+) -> Result<Duration, Finding> {
     let tls = read_tls(&args.ca, &args.cert, &args.key)?;
     // Open connections outlive their certificates, so the API server may work until etcd restarts.
-    connect(member, &tls).await.map_err(|error| {
-        format!(
-            "kubeadm's etcd takes no new connection with the API server's {} ({error}); check it \
-             with `kubeadm certs check-expiration`, because any restart of etcd would cut the API \
-             server off",
-            args.cert.display()
-        )
-    })?;
+    connect(member, &tls).await.map_err(|error| Finding::Member(args.cert.clone(), error))?;
     let through_relay = async {
         let mut fastest = Duration::MAX;
         for _ in 0..SAMPLES {
@@ -132,26 +149,15 @@ async fn check_as_api_server(
         }
         connect(relay, &tls).await?.hold_watch().await.map(|_| fastest)
     };
-    through_relay.await.map_err(|error| {
-        format!(
-            "the relay does not serve a client with the API server's {}, although etcd does \
-             ({error}); see the relay's log",
-            args.cert.display()
-        )
-    })
+    through_relay.await.map_err(|error| Finding::Relay(args.cert.clone(), error))
 }
 
 /// Checks the peer certificate, because a restarted member needs new connections to its peers.
-async fn check_as_peer(pki: &Path, member: &str) -> Result<(), String> {
+async fn check_as_peer(pki: &Path, member: &str) -> Result<(), Finding> {
     let [ca, cert, key] = ["ca.crt", "peer.crt", "peer.key"].map(|name| pki.join(name));
     let tls = read_tls(&ca, &cert, &key)?;
     let called = async { EtcdClient::new(member, &tls).await?.status(CALL_TIMEOUT).await };
-    called.await.map(drop).map_err(|error| {
-        format!(
-            "kubeadm's etcd takes no new connection with its own peer certificate ({error}); check \
-             it with `kubeadm certs check-expiration`"
-        )
-    })
+    called.await.map(drop).map_err(Finding::Peer)
 }
 
 async fn connect(url: &str, tls: &Tls) -> Result<EtcdClient, EtcdError> {
@@ -159,9 +165,7 @@ async fn connect(url: &str, tls: &Tls) -> Result<EtcdClient, EtcdError> {
     client.get(KEY, CALL_TIMEOUT).await.map(|_| client)
 }
 
-fn read_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Tls, String> {
-    let read = |file: &Path| {
-        std::fs::read(file).map_err(|error| format!("cannot read {}: {error}", file.display()))
-    };
+fn read_tls(ca: &Path, cert: &Path, key: &Path) -> Result<Tls, Finding> {
+    let read = |file: &Path| std::fs::read(file).map_err(|error| Finding::File(file.into(), error));
     Ok(Tls { ca: read(ca)?, cert: read(cert)?, key: read(key)? })
 }

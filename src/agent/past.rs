@@ -1,0 +1,190 @@
+//! The first container of the pod that shows the past. It writes the database of a temporary etcd
+//! and the files of a temporary API server, and prints what they have.
+
+use std::path::Path;
+use std::time::Duration;
+
+use etcd_operator_backup::history::pod::{Prepared, Request, Source};
+use etcd_operator_backup::history::{
+    Answer, Moment, Question, Staged, TimeZone, until_recorded, write_past,
+};
+use etcd_operator_backup::{Bucket, DiskReserve, Identities, Store};
+use etcd_operator_client::clock;
+use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_node::contract::Order;
+use etcd_operator_node::files;
+
+use crate::args::AgentArgs;
+
+/// It may only read. Clients such as k9s first ask what they may do.
+const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","namespace":"*","resource":"*","apiGroup":"*","nonResourcePath":"*","readonly":true}}
+{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","resource":"selfsubjectaccessreviews","apiGroup":"authorization.k8s.io"}}
+"#;
+/// What an API server and an etcd need for a small cluster.
+const LEAST_MEMORY: u64 = 768 << 20;
+/// What they need for a few objects.
+const LEAST_FOR_VERSIONS: u64 = 384 << 20;
+
+/// Why the past cannot be shown.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum PastError {
+    #[error("the plugin and the operator have different versions: {0}")]
+    Request(#[source] serde_json::Error),
+    #[error("the request has no bucket")]
+    NoBucket,
+    #[error("this node has no member")]
+    NoMember,
+    #[error("no client certificate: {0}")]
+    NoCertificate(#[source] std::io::Error),
+    #[error(
+        "the node has {has} MiB of memory available, and {needs} MiB are needed; free memory on \
+         it, and try again"
+    )]
+    NoMemory { has: u64, needs: u64 },
+    #[error("the recording is not current: {0}")]
+    NotCurrent(#[source] etcd_operator_backup::Error),
+    #[error(transparent)]
+    Backup(#[from] etcd_operator_backup::Error),
+    #[error(transparent)]
+    Fold(#[from] etcd_operator_backup::history::FoldError),
+    #[error(transparent)]
+    Etcd(#[from] etcd_operator_etcd::error::EtcdError),
+    #[error(transparent)]
+    Order(#[from] files::ReadError),
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Certificate(#[from] rcgen::Error),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+}
+
+type Result<T> = std::result::Result<T, PastError>;
+
+/// Carries out a [`Request`] in JSON.
+///
+/// # Errors
+/// When its source cannot be read, or the node lacks memory or disk space.
+pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
+    let request: Request = serde_json::from_str(request).map_err(PastError::Request)?;
+    let needed = match request.question {
+        Question::At(_) | Question::Deletion(_) => LEAST_MEMORY,
+        Question::Changes(_) | Question::Undo(..) => LEAST_FOR_VERSIONS,
+        Question::Summary(..) => 0,
+    };
+    check_memory(&std::fs::read_to_string("/proc/meminfo")?, needed)?;
+    let (dir, paths) = (&request.dir, agent.paths(&request.cluster));
+    let database = dir.join("etcd/member/snap/db");
+    std::fs::create_dir_all(dir.join("etcd/member/snap"))?;
+    // The files last only as long as the pod, like those of a restore.
+    let percent = agent.backup_reserve.min(DiskReserve::EVICTION_PERCENT);
+    let space = &DiskReserve::new(dir.clone(), percent);
+    let (keys, bucket) = receive_secrets(request.sealed_identity.as_deref()).await?;
+    let remote = || -> Result<Store> {
+        Ok(bucket.as_ref().ok_or(PastError::NoBucket)?.store()?.with_keys(keys.clone()))
+    };
+    let of_member = async || -> Result<Answer> {
+        let order = files::read::<Order>(&paths.order())?.ok_or(PastError::NoMember)?;
+        let tls = Tls::read(&paths.pki()).map_err(PastError::NoCertificate)?;
+        let etcd = EtcdClient::new(&order.etcd.client_url, &tls).await?;
+        let staged = Staged::of_member(&etcd, &database, space).await?;
+        Ok(staged.write_past(request.question.clone(), &database).await?)
+    };
+    let answer = match &request.source {
+        Source::Recording(name) => {
+            let open = async {
+                let store = Store::directory(&paths.backups().join(name))?.with_keys(keys.clone());
+                until_current(&store, &request.question).await.map(|()| store)
+            };
+            match open.await {
+                Ok(store) => write_past(&store, &request.question, &database, space).await?,
+                Err(_) if request.may_use_member => of_member().await?,
+                Err(error) => return Err(error),
+            }
+        }
+        Source::Bucket { is_current } => {
+            let store = remote()?.newest_only();
+            if *is_current {
+                until_current(&store, &request.question).await?;
+            }
+            write_past(&store, &request.question, &database, space).await?
+        }
+        Source::Object(file) => {
+            let staged = Staged::of_backup(&remote()?, file, &database, space).await?;
+            staged.write_past(request.question.clone(), &database).await?
+        }
+        Source::Member => of_member().await?,
+        Source::File(file) => {
+            let staged = Staged::of_file(file, &keys, &database, space).await?;
+            staged.write_past(request.question.clone(), &database).await?
+        }
+    };
+    let serving = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()])?;
+    let certificate = serving.cert.pem();
+    for (name, content) in [
+        ("tls.crt", certificate.as_str()),
+        ("tls.key", &serving.signing_key.serialize_pem()),
+        ("client.crt", &request.client_certificate),
+        ("policy.json", POLICY),
+    ] {
+        std::fs::write(dir.join(name), content)?;
+    }
+    println!("{}", serde_json::to_string(&Prepared { answer, certificate })?);
+    Ok(())
+}
+
+/// Prints a new public key, and waits for the secrets, which the plugin encrypts to it. So
+/// neither the pod nor etcd holds them in the clear.
+async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Bucket>)> {
+    let Some(file) = file else { return Ok(Default::default()) };
+    let own = Identities::generate();
+    println!("{}", own.recipients().concat());
+    loop {
+        match std::fs::read_to_string(file)? {
+            sealed if sealed.is_empty() => clock::sleep(Duration::from_millis(100)).await,
+            sealed => {
+                let mut lines = sealed.lines();
+                let keys = own.unseal(lines.next().unwrap_or_default())?;
+                return Ok((keys, lines.next().map(|it| Bucket::unseal(&own, it)).transpose()?));
+            }
+        }
+    }
+}
+
+/// The scheduler's view says little, because the control plane's pods request almost no memory.
+fn check_memory(meminfo: &str, needed: u64) -> Result<()> {
+    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
+    let available = line.and_then(|it| it.trim_end_matches("kB").trim().parse::<u64>().ok());
+    match available.map(|kib| kib << 10).filter(|bytes| *bytes < needed) {
+        Some(bytes) => Err(PastError::NoMemory { has: bytes >> 20, needs: needed >> 20 }),
+        None => Ok(()),
+    }
+}
+
+/// The accident may be seconds old.
+async fn until_current(store: &Store, question: &Question) -> Result<()> {
+    let needed = match question.moment() {
+        Moment::Latest => Moment::Time(clock::now()),
+        moment => moment,
+    };
+    let recorded = until_recorded(store, needed, &TimeZone::UTC).await;
+    recorded.map_err(PastError::NotCurrent)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_with_little_available_memory_is_refused() {
+        let check = |kib: u64| {
+            check_memory(
+                &format!("MemFree:           1024 kB\nMemAvailable:  {kib:>8} kB\n"),
+                LEAST_MEMORY,
+            )
+        };
+        assert!(check(LEAST_MEMORY >> 10).is_ok());
+        assert!(check(100 << 10).unwrap_err().to_string().contains("has 100 MiB"));
+    }
+}

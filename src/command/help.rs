@@ -1,0 +1,66 @@
+//! Groups the commands by situation in `--help`, and gives each its examples.
+
+use clap::{Command, FromArgMatches};
+
+use crate::output::table;
+
+/// A title, and the commands under it.
+pub type Group = (&'static str, &'static [&'static str]);
+
+/// Gives a program its whole help. `name` is what users type. Each paragraph of `examples` is a
+/// comment and a command line, which says whose example it is.
+#[must_use]
+pub fn complete(command: Command, name: &str, groups: &[Group], examples: &str) -> Command {
+    with_examples(grouped(command, groups), name, examples)
+}
+
+/// Parses this process's arguments, or exits with the help or an error.
+#[must_use]
+pub fn parse<T: FromArgMatches>(mut command: Command) -> T {
+    let matches = command.get_matches_mut();
+    T::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// clap has only one heading for commands. Those in no group are the programs of the pods.
+fn grouped(command: Command, groups: &[Group]) -> Command {
+    let row = |name: &&str| {
+        let about = command.find_subcommand(name).and_then(Command::get_about);
+        [format!("  {name:14}"), about.map(ToString::to_string).unwrap_or_default()]
+    };
+    let section = |(title, names): &Group| {
+        format!("{title}:\n{}\n", table(&Vec::from_iter(names.iter().map(row))))
+    };
+    let mut text = String::from_iter(groups.iter().map(section));
+    let is_grouped = |name: &&str| groups.iter().any(|(_, names)| names.contains(name));
+    let names = command.get_subcommands().map(Command::get_name);
+    let rest = Vec::from_iter(names.filter(|it| !is_grouped(it)));
+    if !rest.is_empty() {
+        text += &format!("Run by the operator's pods:\n  {}\n\n", rest.join(", "));
+    }
+    command.help_template(format!(
+        "{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{text}Options:\n{{options}}\n\n\
+         Add --help to a command for its flags and examples."
+    ))
+}
+
+/// `path` is the command as users type it.
+fn with_examples(command: Command, path: &str, examples: &str) -> Command {
+    if command.has_subcommands() {
+        return command.mut_subcommands(|it| {
+            let path = format!("{path} {}", it.get_name());
+            with_examples(it, &path, examples)
+        });
+    }
+    let is_own = |example: &&str| {
+        let line = example.lines().nth(1).unwrap_or_default().trim_start_matches("sudo ");
+        line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    };
+    let own = examples.trim_end().split("\n\n").filter(is_own).flat_map(str::lines);
+    let lines = String::from_iter(own.map(|line| format!("\n  {line}")));
+    if lines.is_empty() {
+        return command;
+    }
+    let codes = command.get_after_long_help().map(|it| format!("\n\n{it}")).unwrap_or_default();
+    let examples = format!("Examples:{lines}");
+    command.after_long_help(format!("{examples}{codes}")).after_help(examples)
+}

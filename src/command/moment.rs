@@ -1,0 +1,72 @@
+//! The flag `--to`, and the snapshot of a moment of a directory.
+
+use std::path::Path;
+
+use clap::Args;
+use etcd_operator_backup::history::{Catalog, Extracted, Moment, MomentError, extract, local_zone};
+use etcd_operator_backup::{DiskReserve, Error, Identities, Store};
+use etcd_operator_client::clock;
+
+use crate::output::errln;
+
+/// The flag `--to`.
+#[derive(Args)]
+pub struct To {
+    /// The moment of a continuous backup: a revision, a local time such as 10:40 or "2026-12-27
+    /// 10:40", an RFC 3339 time, or an age such as 15m. Default: the last one.
+    #[arg(long, value_name = "MOMENT", value_parser = parse_moment)]
+    pub to: Option<Moment>,
+}
+
+/// Parses a moment in this machine's time zone.
+pub fn parse_moment(text: &str) -> Result<Moment, MomentError> {
+    Moment::parse(text, clock::now(), &local_zone())
+}
+
+/// Prints what may be wrong with a continuous backup.
+pub fn warn(catalog: &Catalog) {
+    catalog.warnings().iter().for_each(|warning| errln!("Warning: {warning}"));
+}
+
+impl To {
+    /// Whether `source` is a directory, which has moments.
+    pub fn applies_to(&self, source: &Path) -> Result<bool, Error> {
+        if source.is_dir() || self.to.is_none() {
+            return Ok(source.is_dir());
+        }
+        let source = source.display();
+        Err(Error::Config(format!("--to: {source} is not the directory of a continuous backup")))
+    }
+
+    fn moment(&self) -> Moment {
+        self.to.unwrap_or(Moment::Latest)
+    }
+
+    /// Names the moment, or fails if the directory does not have it. Warns if the last one may not be
+    /// what the user expects.
+    pub async fn describe(&self, dir: &Path) -> Result<String, Error> {
+        let zone = local_zone();
+        let catalog = Catalog::of(&Store::directory(dir)?).await?;
+        let window = catalog.window_of(self.moment(), &zone)?;
+        if self.to.is_none() {
+            warn(&catalog);
+        }
+        Ok(self.to.unwrap_or(Moment::Time(window.until)).describe(&zone))
+    }
+
+    /// Writes the plain snapshot of the moment to `out`.
+    pub async fn extract(
+        &self,
+        dir: &Path,
+        keys: Identities,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Extracted, Error> {
+        let moment = self.describe(dir).await?;
+        let store = Store::directory(dir)?.with_keys(keys);
+        let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
+        extracted.skipped.iter().for_each(|why| errln!("used an older snapshot, because {why}"));
+        errln!("extracted {moment}; the snapshot has revision {}", extracted.revision);
+        Ok(extracted)
+    }
+}

@@ -1,0 +1,166 @@
+//! How the commands follow work that the controller or a keeper does.
+//!
+//! A command polls in a loop that a [`Follower`] paces, times out and keeps from being silent. On a
+//! terminal, `pivot`, `adopt` and `release` also draw a [`checklist`] on the [`screen`].
+
+pub mod checklist;
+pub mod screen;
+
+use std::time::Duration;
+
+use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_client::retry::Pace;
+use etcd_operator_types::HoldReason;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// After this time without output, a command says what it is waiting for.
+const MAX_SILENCE: Duration = Duration::from_secs(20);
+
+/// Paces a polling loop, and prints its progress.
+pub struct Follower {
+    started: Instant,
+    timeout: Duration,
+    pace: Pace,
+    /// The result of the current poll, or `None` before the first.
+    poll: Option<Result<(), ()>>,
+    print: fn(Duration, &str),
+    printed_at: Instant,
+    /// What the command is waiting for. It is printed after each silence.
+    pub waiting_for: String,
+}
+
+impl Follower {
+    /// A follower that prints nothing.
+    pub fn new(timeout: Duration) -> Self {
+        Self {
+            started: clock::instant(),
+            timeout,
+            pace: Pace::new(POLL_INTERVAL),
+            poll: None,
+            print: |_, _| {},
+            printed_at: clock::instant(),
+            waiting_for: String::new(),
+        }
+    }
+
+    /// Polls at another interval than twice a second.
+    pub fn every(self, interval: Duration) -> Self {
+        Self { pace: Pace::new(interval), ..self }
+    }
+
+    /// Prints through a function that gets the time since the start, and the text.
+    pub fn printing(self, print: fn(Duration, &str)) -> Self {
+        Self { print, ..self }
+    }
+
+    /// Waits until the next poll is due. Returns false after the timeout, but never before the
+    /// first poll.
+    pub async fn next_poll(&mut self) -> bool {
+        if self.poll.is_some() {
+            if self.has_timed_out() {
+                return false;
+            }
+            self.pause().await;
+        }
+        self.poll = Some(Ok(()));
+        true
+    }
+
+    /// Waits until the next poll is due, regardless of the timeout.
+    pub async fn pause(&mut self) {
+        if self.is_silent() && !self.waiting_for.is_empty() {
+            self.print(&self.waiting_for.clone());
+        }
+        self.pace.wait_after(&self.poll.take().unwrap_or(Ok(()))).await;
+    }
+
+    /// Records that the current poll has failed. The pauses grow until one succeeds.
+    pub fn back_off(&mut self) {
+        self.poll = Some(Err(()));
+    }
+
+    /// Whether the time is up.
+    pub fn has_timed_out(&self) -> bool {
+        self.elapsed() >= self.timeout
+    }
+
+    /// Whether it is time to say what the command is waiting for.
+    pub fn is_silent(&self) -> bool {
+        self.printed_at.elapsed() >= MAX_SILENCE
+    }
+
+    /// The time since the start.
+    pub fn elapsed(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// Prints an event.
+    pub fn print(&mut self, text: &str) {
+        (self.print)(self.elapsed(), text);
+        self.printed_at = clock::instant();
+    }
+
+    /// Records what the command is waiting for, and prints it if it has changed.
+    pub fn show(&mut self, waiting_for: String) {
+        if !waiting_for.is_empty() && waiting_for != self.waiting_for {
+            self.print(&waiting_for);
+        }
+        self.waiting_for = waiting_for;
+    }
+}
+
+/// Times how long the operator has been blocked for the same reason. A short block clears by
+/// itself, and must not end a command.
+#[derive(Default)]
+pub struct BlockTimer(Option<(HoldReason, Instant)>);
+
+impl BlockTimer {
+    /// Records `status.reason`. Returns whether it is a block that has outlasted its grace period.
+    pub fn observe(
+        &mut self,
+        reason: &str,
+        now: Instant,
+        grace_period: fn(HoldReason) -> Duration,
+    ) -> bool {
+        let hold = reason.parse().ok();
+        let unchanged = self.0.filter(|(known, _)| Some(*known) == hold);
+        self.0 = unchanged.or(hold.map(|hold| (hold, now)));
+        self.0.is_some_and(|(hold, since)| now - since >= grace_period(hold))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    thread_local! {
+        static PRINTED: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
+    }
+
+    #[tokio::test]
+    async fn there_is_one_poll_even_without_time_for_it() {
+        let mut follower = Follower::new(Duration::ZERO);
+        assert!(follower.next_poll().await);
+        assert!(!follower.next_poll().await);
+    }
+
+    #[tokio::test]
+    async fn a_change_is_printed_once_and_repeated_after_a_silence() {
+        let mut follower = Follower::new(Duration::MAX)
+            .every(Duration::ZERO)
+            .printing(|_, text| PRINTED.with_borrow_mut(|all| all.push(text.to_owned())));
+        for text in ["a", "a", "b"] {
+            assert!(follower.next_poll().await);
+            follower.show(text.into());
+        }
+        follower.waiting_for = "c".into();
+        follower.pause().await;
+        assert_eq!(PRINTED.take(), ["a", "b"]);
+        follower.printed_at -= MAX_SILENCE;
+        follower.pause().await;
+        follower.pause().await;
+        assert_eq!(PRINTED.take(), ["c"]);
+    }
+}

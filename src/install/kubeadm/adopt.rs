@@ -1,0 +1,352 @@
+//! `etcd-operator adopt`.
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use etcd_operator_api::EtcdCluster;
+use etcd_operator_api::cluster::{
+    AdoptionStatus, BackupEncryption, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm,
+};
+use etcd_operator_client::clock;
+use etcd_operator_node::kubeadm::Member;
+use etcd_operator_types::AdoptionPhase;
+use k8s_openapi::ByteString;
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Patch, PatchParams, PostParams};
+use kube::{Api, Client};
+use serde_json::json;
+
+use super::discover::NotKubeadm;
+use super::follow::follow;
+use super::goal::Goal;
+use super::{KubeadmError, discover, failed_check, has_failed, nodes};
+use crate::args::{self, Connection, InstallArgs};
+use crate::error::InstallError;
+use crate::installed::{CONTROL_PLANE_LABEL, Installed};
+use crate::kubeadm_dirs::KubeadmDirs;
+use crate::objects::{self, text};
+use crate::{await_installed, ca, install, paths, settings};
+use etcd_operator_command::default_backup::DefaultBackup;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::{count, errln, say};
+use etcd_operator_command::progress::Follower;
+
+const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
+/// How long a kubelet may take to create the mirror pod of a static pod that has changed.
+const MIRROR_POD_DELAY: Duration = Duration::from_secs(30);
+/// How often the Nodes are read during the installation.
+const NODE_POLL: Duration = Duration::from_secs(5);
+
+/// Adopt the etcd of a kubeadm cluster, in place
+///
+/// Installs the operator, rehearses on each node, takes a backup, and takes the members over from
+/// kubeadm's pods, one at a time. A node whose API server is then not served gives its member back.
+/// No member is added or removed, no API server is restarted, and the CA's key stays on the nodes.
+/// It is safe to run again, and `release` undoes it.
+#[derive(Args, Debug)]
+#[command(after_long_help = super::EXIT_CODES)]
+pub struct AdoptArgs {
+    /// The operator's image. Required unless the operator is installed
+    #[arg(long, value_parser = args::image)]
+    image: Option<String>,
+    /// Do all that precedes the first takeover, and leave etcd to kubeadm
+    #[arg(long)]
+    check: bool,
+    /// Try again after a takeover has failed
+    #[arg(long, conflicts_with = "check")]
+    retry: bool,
+    /// With one or two members, accept that the API pauses for more than 4 s
+    #[arg(long)]
+    allow_pause: bool,
+    #[command(flatten)]
+    backup: DefaultBackup,
+    /// Encrypt all backups to this public key of age (repeatable)
+    #[arg(long, value_name = "KEY", value_parser = etcd_operator_command::identity::parse_recipient)]
+    recipient: Vec<String>,
+    /// How long to wait, in seconds
+    #[arg(long, value_name = "SECONDS", default_value_t = 1800)]
+    timeout: u64,
+    /// Set one of the operator's settings, as for `install` (repeatable)
+    #[arg(long, value_name = "KEY=VALUE", value_parser = settings::parse_assignment)]
+    set: Vec<(String, String)>,
+    /// Secret for pulling the operator's image (repeatable)
+    #[arg(long = "image-pull-secret", value_name = "NAME", value_parser = args::object_name)]
+    image_pull_secrets: Vec<String>,
+    /// SELinux type of the agent, such as spc_t
+    #[arg(long, value_name = "TYPE", value_parser = NonEmptyStringValueParser::new())]
+    selinux_type: Option<String>,
+    /// The kubelet's static pod directory [default: /etc/kubernetes/manifests]
+    #[arg(long, value_name = "DIR", value_parser = paths::parse)]
+    static_pod_path: Option<String>,
+    #[command(flatten)]
+    connection: Connection,
+    /// Client certificate for the controller, if the key of etcd's CA is not on the nodes
+    #[arg(
+        long,
+        alias = "cert",
+        value_name = "FILE",
+        requires_all = ["client_key", "ca_cert"],
+        help_heading = "External CA"
+    )]
+    client_cert: Option<PathBuf>,
+    /// Private key of that certificate
+    #[arg(long, value_name = "FILE", requires = "client_cert", help_heading = "External CA")]
+    #[arg(alias = "key")]
+    client_key: Option<PathBuf>,
+    /// Certificate of etcd's CA
+    #[arg(long, value_name = "FILE", requires = "client_cert", help_heading = "External CA")]
+    #[arg(alias = "cacert")]
+    ca_cert: Option<PathBuf>,
+}
+
+/// Runs `adopt`.
+#[must_use]
+pub fn main(args: &AdoptArgs) -> ExitCode {
+    super::run("etcd-operator adopt", adopt(args))
+}
+
+async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
+    let client_files = args.client_files()?;
+    let client = args.connection.connect().await.map_err(InstallError::from)?.client();
+    let installed = Installed::read(&client, None).await?;
+    args.check_helm(&installed)?;
+    let members = inspect(&client, &installed).await?;
+    let mut for_install = args.for_install(&members);
+    if !installed.settings.contains_key(BACKUP_RESERVE)
+        && let Some(percent) = nodes::backup_reserve(&client, &installed.nodes).await
+    {
+        // This goes first, because the last assignment wins, and that should be the user's.
+        for_install.set.insert(0, (BACKUP_RESERVE.into(), percent.to_string()));
+    }
+    let installation = async {
+        match installed.helm_release() {
+            Some(_) => await_installed(&client, &for_install, &installed).await,
+            None => install(&for_install).await,
+        }
+    };
+    let desired = tokio::select! {
+        desired = installation => desired?,
+        // Otherwise the installation would wait for minutes for a controller on a dead node.
+        lost = until_node_is_lost(&client), if is_first_run(&installed) => return Err(lost),
+    };
+    if let Some(data) = client_files {
+        let metadata = json!({"name": DEFAULT_CA_SECRET, "namespace": desired.namespace});
+        let secret =
+            json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": data});
+        objects::apply(&client, &[secret]).await?;
+    }
+    let api = Api::namespaced(client.clone(), &desired.namespace);
+    let is_new =
+        !installed.clusters.iter().any(|it| text(it, "/status/kubeadm/phase") == Some("Adopted"));
+    let cluster = args.request(&api, &desired.cluster, installed.nodes.len()).await?;
+    let goal = if args.check { Goal::Check } else { Goal::Adopt };
+    let status = match follow(&api, &cluster, goal, Duration::from_secs(args.timeout)).await {
+        Err(error) if args.check => {
+            Err(failed_check::clean_up(&api, &desired.cluster, error).await)
+        }
+        outcome => outcome,
+    }?;
+    if is_new
+        && !args.check
+        && let Some(note) = args.backup.note(&api, &desired.cluster).await
+    {
+        say!("{note}");
+    }
+    say!("{}", summary(&status));
+    Ok(())
+}
+
+/// Whether no adoption has been requested yet. Only then is a lost node a reason to refuse, because
+/// this command must also work on an adopted cluster with a node down.
+fn is_first_run(installed: &Installed) -> bool {
+    installed.clusters.iter().all(|cluster| cluster.pointer("/spec/kubeadm").is_none())
+}
+
+/// Returns once a node is lost. The checks may have missed it, because the Node of a machine that
+/// has died stays ready for up to 50 s.
+async fn until_node_is_lost(client: &Client) -> KubeadmError {
+    loop {
+        clock::sleep(NODE_POLL).await;
+        let nodes = objects::list(Api::<Node>::all(client.clone()), CONTROL_PLANE_LABEL).await;
+        if let Some(lost) = discover::lost(&nodes.unwrap_or_default()).next() {
+            return KubeadmError::NodeLost(lost.to_string());
+        }
+    }
+}
+
+/// Refuses what cannot be adopted, before anything is changed.
+async fn inspect(client: &Client, installed: &Installed) -> Result<Vec<Member>, KubeadmError> {
+    let pivoted = installed.clusters.iter().find(|it| it.pointer("/spec/selfHosted").is_some());
+    if let Some(name) = pivoted.map(objects::name) {
+        let why = format!("EtcdCluster {name} is this cluster's datastore already");
+        return Err(KubeadmError::refused(why));
+    }
+    // A node that runs the operator's pods already needs no further room.
+    let has_no_member = |node: &&Node| {
+        let mut specs = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
+        specs.all(|spec| spec.node_name != node.metadata.name)
+    };
+    let full = nodes::without_room(client, installed.nodes.iter().filter(has_no_member)).await?;
+    let mut follower = Follower::new(MIRROR_POD_DELAY);
+    let (members, pods) = loop {
+        let pods = Api::<Pod>::namespaced(client.clone(), "kube-system");
+        let pods = objects::list(pods, "tier=control-plane").await;
+        let pods = pods.map_err(InstallError::api("cannot list Pods"))?;
+        let mut all: Vec<_> =
+            discover::lost(&installed.nodes).filter(|_| is_first_run(installed)).collect();
+        match discover::members(&installed.nodes, &pods) {
+            Ok(members) if all.is_empty() && full.is_empty() => break (members, pods),
+            found => all.extend(found.err().into_iter().flatten()),
+        }
+        let is_transient = full.is_empty() && all.iter().all(NotKubeadm::is_transient);
+        if !is_transient || follower.has_timed_out() {
+            let findings = all.iter().map(ToString::to_string).chain(full);
+            return Err(InstallError::Checks(findings.collect()).into());
+        }
+        follower.pause().await;
+    };
+    let Some(member) = members.first() else { return Ok(members) };
+    for node in discover::bypassing(&pods, member) {
+        errln!(
+            "Warning: the API server on {node} does not use https://{} alone, so its requests may \
+             fail while a member restarts",
+            member.loopback
+        );
+    }
+    for name in installed.standalone_clusters() {
+        errln!(
+            "Warning: EtcdCluster {name} may keep its data in {}, which `kubeadm reset` empties \
+             and `kubeadm upgrade` copies",
+            member.data_dir.display()
+        );
+    }
+    Ok(members)
+}
+
+impl AdoptArgs {
+    /// A Helm release is used as it is, because its next upgrade would undo any change.
+    fn check_helm(&self, installed: &Installed) -> Result<(), KubeadmError> {
+        let Some(release) = installed.helm_release() else { return Ok(()) };
+        let has_flags =
+            [&self.image, &self.selinux_type, &self.static_pod_path].iter().any(|it| it.is_some())
+                || !self.set.is_empty()
+                || !self.image_pull_secrets.is_empty();
+        let remedy = match (installed.mode() == Mode::ADOPTED, has_flags) {
+            (true, false) => return Ok(()),
+            (true, true) => {
+                "use its values instead of --image, --image-pull-secret, --selinux-type, --set \
+                 and --static-pod-path"
+            }
+            (false, _) => "upgrade it with the value kubeadm.enabled=true first",
+        };
+        Err(KubeadmError::refused(format!("Helm release {release} manages the operator; {remedy}")))
+    }
+
+    fn client_files(&self) -> Result<Option<serde_json::Value>, InstallError> {
+        let (Some(cert), Some(key), Some(ca)) =
+            (&self.client_cert, &self.client_key, &self.ca_cert)
+        else {
+            return Ok(None);
+        };
+        Ok(Some(json!({
+            "tls.crt": ByteString(ca::read_file("--client-cert", cert)?),
+            "tls.key": ByteString(ca::read_file("--client-key", key)?),
+            "ca.crt": ByteString(ca::read_file("--ca-cert", ca)?),
+        })))
+    }
+
+    fn for_install(&self, members: &[Member]) -> InstallArgs {
+        InstallArgs {
+            image: self.image.clone(),
+            set: self.set.clone(),
+            image_pull_secrets: self.image_pull_secrets.clone(),
+            selinux_type: self.selinux_type.clone(),
+            static_pod_path: self.static_pod_path.clone(),
+            member_dirs: KubeadmDirs::of(members),
+            has_more_checks: true,
+            timeout: self.timeout,
+            connection: self.connection.clone(),
+            ..InstallArgs::default()
+        }
+    }
+
+    /// Creates the EtcdCluster, or updates the one of an earlier run.
+    async fn request(
+        &self,
+        api: &Api<EtcdCluster>,
+        name: &str,
+        nodes: usize,
+    ) -> Result<EtcdCluster, KubeadmError> {
+        let existing =
+            api.get_opt(name).await.map_err(InstallError::api("cannot read the EtcdCluster"))?;
+        let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
+        let status = existing.as_ref().and_then(|it| it.status.clone()).unwrap_or_default();
+        let phase = status.kubeadm.as_ref().and_then(|it| it.phase());
+        // After a failed check, a release has only pods to remove.
+        let has_members = !status.kubeadm.as_ref().is_some_and(failed_check::kubeadm_runs_all);
+        if self.check
+            && earlier.is_some_and(|it| it.release)
+            && has_members
+            && phase != Some(AdoptionPhase::Released)
+        {
+            return Err(KubeadmError::refused(
+                "a release is in progress; run `release` to finish it",
+            ));
+        }
+        // The controller repeats a check that has passed only if the spec changes.
+        let was_checked = phase == Some(AdoptionPhase::Checked);
+        let is_new_attempt = self.retry && has_failed(&status.reason) || self.check && was_checked;
+        let kubeadm = Kubeadm {
+            attempt: earlier
+                .map_or(0, |earlier| earlier.attempt.saturating_add(is_new_attempt.into())),
+            check_only: self.check,
+            allow_pause: self.allow_pause || earlier.is_some_and(|earlier| earlier.allow_pause),
+            release: false,
+        };
+        let backup_encryption = (!self.recipient.is_empty()).then(|| BackupEncryption {
+            recipients: self.recipient.clone(),
+            identity_secret: None,
+        });
+        let written = if existing.is_some() {
+            let mut patch = json!({"spec": {"kubeadm": kubeadm}});
+            if backup_encryption.is_some() {
+                objects::set(&mut patch, "/spec/backupEncryption", json!(backup_encryption));
+            }
+            if let Some(wanted) = self.backup.spec() {
+                objects::set(&mut patch, "/spec/defaultBackup", wanted);
+            }
+            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
+        } else {
+            let size = i32::try_from(nodes).unwrap_or(i32::MAX);
+            let spec = EtcdClusterSpec {
+                size,
+                kubeadm: Some(kubeadm),
+                backup_encryption,
+                default_backup: self.backup.spec(),
+                ..EtcdClusterSpec::default()
+            };
+            api.create(&PostParams::default(), &EtcdCluster::new(name, spec)).await
+        };
+        Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)
+    }
+}
+
+fn summary(status: &AdoptionStatus) -> String {
+    let members = count(status.nodes.len(), "member");
+    match status.phase() {
+        Some(AdoptionPhase::Checked) => {
+            let pause = match status.pause_seconds {
+                0 => "The other members serve meanwhile".to_owned(),
+                seconds => format!("The API would pause for about {seconds} s"),
+            };
+            format!(
+                "Checks passed. Without --check, the operator restarts {members}, one at a time. {pause}."
+            )
+        }
+        Some(AdoptionPhase::Adopting) => "The adoption is in progress.".to_owned(),
+        _ => format!("Adopted {members}. To undo: etcd-operator release"),
+    }
+}

@@ -1,0 +1,171 @@
+//! Brings the operator into a cluster and takes it out again: `install` and `uninstall`, `adopt` and
+//! `release` ([`kubeadm`]), and the installer's part in a pivot ([`boot_stopper`]).
+//!
+//! An installation reads the cluster ([`installed`]), merges what it finds with the flags
+//! ([`desired`]), checks the result ([`checks`]), renders the manifests of `deploy/`
+//! ([`manifests`]), applies them ([`objects`]) and waits ([`rollout`]). Nothing is written before
+//! every check and a server-side dry run of every object have passed.
+
+mod api_servers;
+mod args;
+pub mod boot_stopper;
+mod ca;
+mod checks;
+mod desired;
+mod error;
+mod installed;
+pub mod kubeadm;
+mod kubeadm_dirs;
+mod manifests;
+mod names;
+mod objects;
+mod paths;
+mod rollout;
+mod scheduling;
+mod settings;
+pub mod uninstall;
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use kube::Client;
+use serde_json::Value;
+
+use args::{DryRun, Output};
+pub use args::{InstallArgs, is_label};
+use ca::CaPair;
+use desired::Desired;
+pub use error::FlagError;
+use error::InstallError;
+use etcd_operator_command::output::{count, errln, say};
+use etcd_operator_command::runtime;
+use installed::Installed;
+use objects::{Changes, Id};
+pub use settings::{own_flag, parse_assignment};
+pub use uninstall::UninstallArgs;
+
+/// Runs `install`.
+#[must_use]
+pub fn main(args: &InstallArgs) -> ExitCode {
+    runtime::command("etcd-operator install", async { install(args).await.map(|_| 0) })
+}
+
+/// Installs or upgrades the operator, and returns what was installed.
+pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError> {
+    let given_ca = args
+        .ca_cert
+        .as_deref()
+        .map(|cert| CaPair::read(cert, args.ca_key.as_deref()))
+        .transpose()?;
+    if args.dry_run == Some(DryRun::Client) {
+        return render_offline(args, given_ca);
+    }
+    // With -o yaml, stdout carries nothing but the manifests.
+    let report =
+        |line: String| if args.output.is_some() { errln!("{line}") } else { say!("{line}") };
+
+    let servers = args.connection.connect().await?;
+    let client = servers.client();
+    let version = checks::kubernetes_version(&client, &servers.current()).await?;
+    let installed = Installed::read(&client, args.namespace.as_deref()).await?;
+    let discovered = api_servers::discover(&client, &servers.current(), &installed.nodes).await?;
+    let mut desired = Desired::merge(args, &installed, &discovered.all)?;
+
+    let mut failures = checks::failures(&desired, &installed);
+    if desired.mode.manages_certificates {
+        let id = Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret);
+        match ca::to_write(given_ca, objects::get(&client, &id).await?.as_ref()) {
+            Ok(ca) => desired.ca = ca,
+            Err(problem) => failures.push(format!("{id} {problem}")),
+        }
+    }
+    if !failures.is_empty() {
+        return Err(InstallError::Checks(failures));
+    }
+    let manifests = manifests::render(&desired, &installed)?;
+    let changes = objects::dry_run(&client, &manifests).await?;
+    for warning in checks::warnings(&desired, &installed, &discovered.running) {
+        errln!("Warning: {warning}");
+    }
+    let verdict = if args.has_more_checks { "Found" } else { "Checks passed:" };
+    report(format!(
+        "{verdict} Kubernetes {version}, {}",
+        count(installed.nodes.len(), "control-plane node")
+    ));
+    report(format!("API servers: {}", desired.api_servers().join(", ")));
+
+    let cleanups = manifests::cleanups(&desired, &installed);
+    let changes = Changes { removed: cleanups.len(), ..changes };
+    if args.dry_run.is_some() {
+        report(format!("Dry run in namespace {}: {changes}", desired.namespace));
+        return args.output.map_or(Ok(()), |Output::Yaml| print_yaml(&manifests)).map(|()| desired);
+    }
+    objects::apply(&client, &manifests).await?;
+    objects::clean_up(&client, &cleanups).await?;
+    report(format!("Applied {} in namespace {}: {changes}", desired.image, desired.namespace));
+    finish(&client, args, &desired, &installed).await.map(|()| desired)
+}
+
+/// Waits for an operator that another tool has installed, and returns what that is.
+pub(crate) async fn await_installed(
+    client: &Client,
+    args: &InstallArgs,
+    installed: &Installed,
+) -> Result<Desired, InstallError> {
+    let desired = Desired::merge(args, installed, &[])?;
+    finish(client, args, &desired, installed).await.map(|()| desired)
+}
+
+async fn finish(
+    client: &Client,
+    args: &InstallArgs,
+    desired: &Desired,
+    installed: &Installed,
+) -> Result<(), InstallError> {
+    let timeout = Duration::from_secs(args.timeout);
+    rollout::crds_established(client, timeout).await?;
+    if !args.no_wait {
+        let pods = rollout::operator_running(client, &desired.namespace, timeout).await?;
+        say!("The operator is running: {pods}");
+    }
+    if installed.datastore().is_none() && desired.mode.needs_pivot {
+        let flags = [
+            ("--namespace", desired.namespace.as_str(), names::DEFAULT_NAMESPACE),
+            ("--cluster", &desired.cluster, names::DEFAULT_CLUSTER),
+            ("--ca-secret", &desired.ca_secret, DEFAULT_CA_SECRET),
+        ];
+        let flags: String = flags
+            .iter()
+            .filter(|(_, value, default)| value != default)
+            .map(|(flag, value, _)| format!(" {flag} {value}"))
+            .collect();
+        say!("Next: etcd-operator pivot{flags} --boot-endpoint https://<boot etcd's IP>:<port>");
+    }
+    Ok(())
+}
+
+/// `--dry-run=client`: what a first installation would apply, without a cluster.
+fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<Desired, InstallError> {
+    let installed = Installed::nothing(args.namespace.as_deref());
+    let desired = Desired { ca, ..Desired::merge(args, &installed, &[])? };
+    let manifests = manifests::render(&desired, &installed)?;
+    match args.output {
+        Some(Output::Yaml) => print_yaml(&manifests)?,
+        None => manifests.iter().for_each(|object| say!("{}", Id::of(object))),
+    }
+    Ok(desired)
+}
+
+fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
+    for object in manifests {
+        let id = Id::of(object);
+        if id.kind == "Secret" {
+            errln!("Warning: the output contains the CA's private key");
+        }
+        let text = serde_saphyr::to_string(object)
+            .map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
+        say!("---\n{}", text.strip_suffix('\n').unwrap_or(&text));
+    }
+    Ok(())
+}

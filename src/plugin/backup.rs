@@ -1,0 +1,379 @@
+//! `backup` and `backups`.
+
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_api::backup::BackupReason;
+use etcd_operator_api::backup::{Copy, Recording};
+use etcd_operator_api::{EtcdBackup, EtcdBackupSpec, EtcdCluster};
+use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
+use etcd_operator_client::clock;
+use etcd_operator_types::Timestamp;
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
+use serde::Serialize;
+use serde_json::json;
+
+use super::error::KubectlError;
+use super::format::{age, name_suffix, print_json};
+use super::lease;
+use super::recorders::{self, Agents};
+use super::session::Session;
+use super::verdict::Verdict;
+use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
+use etcd_operator_command::default_backup;
+use etcd_operator_command::links::BACKUP;
+use etcd_operator_command::output::{Format, Output, errln, print, size, table};
+
+#[derive(Args)]
+pub(crate) struct Take {
+    /// Name of the EtcdBackup to create, and of its directory on the nodes. Default:
+    /// `manual-TIMESTAMP`.
+    name: Option<String>,
+    /// How long to wait. The backup continues after a timeout.
+    #[arg(long, default_value_t = 1800, value_name = "SECONDS")]
+    timeout: u64,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Take {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        let cluster = session.cluster().await?.name_any();
+        let name = self.name.unwrap_or_else(|| format!("manual-{}", name_suffix(clock::now())));
+        // All other fields have their defaults.
+        let spec: EtcdBackupSpec = serde_json::from_value(json!({"clusterName": cluster}))?;
+        let api = session.api::<EtcdBackup>();
+        api.create(&PostParams::default(), &EtcdBackup::new(&name, spec)).await.map_err(
+            |error| match error {
+                kube::Error::Api(status) if status.code == 409 => {
+                    KubectlError::BackupExists(name.clone())
+                }
+                error => session.explain("etcdbackups", error),
+            },
+        )?;
+        let poll = async || {
+            let backup = api.get_opt(&name).await;
+            let Some(backup) = backup.map_err(|error| session.explain("etcdbackups", error))?
+            else {
+                return Ok(Operation::Done(Err(KubectlError::BackupDeleted(name.clone()))));
+            };
+            Ok(match progress(&backup) {
+                Operation::Pending(text) => Operation::Pending(format!("{name}: {text}")),
+                Operation::Done(verdict) => Operation::Done(Ok((verdict, backup))),
+            })
+        };
+        let finished = follow(Duration::from_secs(self.timeout), poll).await;
+        let Some((verdict, backup)) = finished.transpose()? else {
+            errln!(
+                "{name} is still in progress after {}s; follow it with `kubectl etcd backups`",
+                self.timeout
+            );
+            return Ok(Verdict::Progressing);
+        };
+        show(self.format, &[backup])?;
+        Ok(verdict)
+    }
+}
+
+/// The progress of a one-time backup.
+fn progress(backup: &EtcdBackup) -> Operation<Verdict> {
+    let status = backup.status.clone().unwrap_or_default();
+    if let Some(run) = status.run {
+        let at = run.node.map(|node| format!(" on {node}")).unwrap_or_default();
+        return Operation::Pending(format!("saving and verifying the backup{at}"));
+    }
+    match (status.reason.as_str(), status.succeeded) {
+        ("", _) => Operation::Pending(WAITING_FOR_CONTROLLER.into()),
+        (_, true) => Operation::Done(Verdict::Healthy),
+        (_, false) => Operation::Done(Verdict::Unhealthy),
+    }
+}
+
+#[derive(Args)]
+pub(crate) struct List {
+    #[command(flatten)]
+    format: Format,
+}
+
+impl List {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        let mut backups: Vec<EtcdBackup> = session.list(&ListParams::default()).await?;
+        backups.sort_by_key(ResourceExt::name_any);
+        if backups.iter().flat_map(|it| &it.status).any(|it| !it.recordings.is_empty()) {
+            let leadership = lease::leadership(session).await?;
+            recorders::verify(&mut backups, &Agents::list(session).await, leadership, clock::now());
+        }
+        show(self.format, &backups)?;
+        for cluster in session.list::<EtcdCluster>(&ListParams::default()).await.iter().flatten() {
+            if let Some(why) = default_backup::why_missing(&session.client(), cluster).await {
+                errln!("{}", default_backup::warning(&why));
+            }
+        }
+        Ok(Verdict::Healthy)
+    }
+}
+
+/// An EtcdBackup, as `-o json` prints it.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Summary {
+    name: String,
+    cluster: String,
+    store: String,
+    schedule: String,
+    succeeded: bool,
+    reason: String,
+    message: String,
+    newest: Vec<Copy>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    recordings: Vec<Recording>,
+}
+
+fn summarize(backup: &EtcdBackup) -> Summary {
+    let policy = backup.spec.backup_policy.clone().unwrap_or_default();
+    let every = policy
+        .backup_interval_in_second
+        .filter(|seconds| *seconds > 0)
+        .map(|seconds| format!("every {seconds} s"));
+    let other = if backup.spec.continuous.is_some() { "continuous" } else { "once" };
+    let schedule = policy.schedule.or(every).unwrap_or_else(|| other.into());
+    let status = backup.status.clone().unwrap_or_default();
+    Summary {
+        name: backup.name_any(),
+        cluster: backup.spec.cluster_name.clone(),
+        store: format!("{:?}", backup.spec.storage_type),
+        schedule: if backup.spec.suspend { format!("{schedule} (suspended)") } else { schedule },
+        succeeded: status.succeeded,
+        reason: if status.run.is_some() { "UnderWay".into() } else { status.reason },
+        message: status.message,
+        newest: status.newest,
+        recordings: status.recordings,
+    }
+}
+
+fn show(format: Format, backups: &[EtcdBackup]) -> Result<(), KubectlError> {
+    let all: Vec<Summary> = backups.iter().map(summarize).collect();
+    match format.output {
+        Output::Json => print_json(&all)?,
+        Output::Table => {
+            let recordings = Vec::from_iter(all.iter().flat_map(|summary| &summary.recordings));
+            print(
+                &(text(&all, clock::now()) + &restorable(&recordings, clock::now(), &local_zone())),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// A row for each copy of the latest backup, followed by the problems of the EtcdBackups.
+fn text(all: &[Summary], now: Timestamp) -> String {
+    if all.is_empty() {
+        return format!(
+            "No EtcdBackups found. Take a backup with `kubectl etcd backup`, or see {BACKUP} for \
+             schedules.\n"
+        );
+    }
+    let mut rows = vec![
+        ["NAME", "SCHEDULE", "STORE", "REASON", "TAKEN", "REVISION", "SIZE", "KEPT", "NEWEST"]
+            .map(str::to_owned),
+    ];
+    for summary in all {
+        let row = |copy: Option<&Copy>| {
+            let cell = |field: &dyn Fn(&Copy) -> String| copy.map_or_else(|| "-".into(), field);
+            let location = |copy: &Copy| {
+                if copy.node.is_empty() {
+                    copy.taken.path.clone()
+                } else {
+                    format!("{}:{}", copy.node, copy.taken.path)
+                }
+            };
+            [
+                summary.name.clone(),
+                summary.schedule.clone(),
+                summary.store.clone(),
+                if summary.reason.is_empty() { "-".into() } else { summary.reason.clone() },
+                cell(&|copy| age(&copy.taken.time, now)),
+                cell(&|copy| copy.taken.revision.to_string()),
+                cell(&|copy| size(u64::try_from(copy.taken.bytes).unwrap_or(0))),
+                cell(&|copy| copy.taken.kept.map_or_else(|| "?".into(), |kept| kept.to_string())),
+                cell(&location),
+            ]
+        };
+        match summary.newest.as_slice() {
+            [] => rows.push(row(None)),
+            copies => rows.extend(copies.iter().map(|copy| row(Some(copy)))),
+        }
+    }
+    let has_problem = |summary: &&Summary| {
+        !summary.message.is_empty() && summary.reason != BackupReason::Verified.to_string()
+    };
+    let why =
+        |summary: &Summary| format!("{}: {}: {}\n", summary.name, summary.reason, summary.message);
+    table(&rows) + &all.iter().filter(has_problem).map(why).collect::<String>()
+}
+
+/// A row for each window of each copy of the continuous backups, followed by their problems.
+fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String {
+    if copies.is_empty() {
+        return String::new();
+    }
+    let mut rows =
+        vec![["NAME", "WHERE", "SNAPSHOTS", "SIZE", "LIMIT", "RESTORABLE"].map(str::to_owned)];
+    let mut notes = Vec::new();
+    for copy in copies {
+        let place = if copy.node.is_empty() { &copy.path } else { &copy.node };
+        let time = |time| Moment::Time(time).describe(zone);
+        // The start is rounded up, so that it can be given back as a moment.
+        let start = |from: Timestamp| time(from + Duration::from_millis(999));
+        let times = copy.times(now);
+        // An earlier window may end in the future too, if the node's clock was ahead.
+        let mut windows = times.iter().enumerate().map(|(index, (from, until))| {
+            let is_growing = index + 1 == times.len() && copy.is_current(now);
+            format!("{} to {}", start(*from), if is_growing { "now".into() } else { time(*until) })
+        });
+        let limit = copy.limit_bytes.map_or_else(|| "-".into(), |it| size(it.unsigned_abs()));
+        let (snapshots, size) = (copy.snapshots.to_string(), size(copy.bytes.unsigned_abs()));
+        let first = windows.next().unwrap_or_else(|| "nothing yet".into());
+        rows.push([copy.name.clone(), place.clone(), snapshots, size, limit, first]);
+        rows.extend(windows.map(|window| ["", "", "", "", "", &window].map(str::to_owned)));
+        let problem = match (copy.reason.as_str(), copy.message.as_str()) {
+            ("", "") => None,
+            ("", message) => Some(message.to_owned()),
+            (reason, message) => Some(format!("{reason}: {message}")),
+        };
+        let note = |text: String| format!("{} on {place}: {text}\n", copy.name);
+        notes.extend(problem.into_iter().chain(shortage(copy)).map(note));
+    }
+    format!("\n{}{}", table(&rows), notes.concat())
+}
+
+/// Why a copy has less than its window or its cap, and what would give it more.
+fn shortage(copy: &Recording) -> Option<String> {
+    let cap = copy.cap_bytes.filter(|cap| copy.limit_bytes.is_some_and(|limit| limit < *cap));
+    let disk =
+        cap.map(|cap| format!("its disk is too full for its cap of {}", size(cap.unsigned_abs())));
+    let short = "the window was shortened to stay within the limit";
+    Some(match (copy.shortened, disk) {
+        (false, disk) => disk?,
+        (true, Some(disk)) => format!("{short}; {disk}, so free space there"),
+        (true, None) if copy.node.is_empty() => {
+            "the window was shortened, because it had too many objects".into()
+        }
+        (true, None) => format!("{short}; to keep more, raise spec.continuous.sizeLimit"),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::from_millis(1_767_225_600_000);
+
+    fn backup(name: &str, policy: Value, status: Value) -> EtcdBackup {
+        serde_json::from_value(json!({
+            "apiVersion": "etcd.database.coreos.com/v1beta2",
+            "kind": "EtcdBackup",
+            "metadata": {"name": name},
+            "spec": {"clusterName": "kube-etcd", "backupPolicy": policy},
+            "status": status,
+        }))
+        .unwrap()
+    }
+
+    fn copy(node: &str) -> Value {
+        json!({
+            "node": node,
+            "path": "/var/lib/b/x.db.zst",
+            "time": "2025-12-31T19:00:00Z",
+            "etcdVersion": "3.6.16",
+            "clusterID": "1",
+            "revision": 4711,
+            "bytes": 20 << 20,
+            "dbBytes": 80 << 20,
+            "sha256": "0",
+            "kept": 3,
+        })
+    }
+
+    #[test]
+    fn a_backup_is_done_once_verified_or_failed_but_not_during_a_retry() {
+        let progress_of = |status: Value| progress(&backup("b", json!(null), status));
+        assert!(
+            matches!(progress_of(json!(null)), Operation::Pending(text) if text.contains("waiting \
+                for the controller"))
+        );
+        let run = json!({"id": "r", "due": "2026-01-01T00:00:00Z", "node": "cp2"});
+        assert_eq!(
+            progress_of(json!({"run": run})),
+            Operation::Pending("saving and verifying the backup on cp2".into())
+        );
+        assert_eq!(
+            progress_of(json!({"succeeded": true, "reason": "FewerCopies"})),
+            Operation::Done(Verdict::Healthy)
+        );
+        assert_eq!(
+            progress_of(json!({"succeeded": false, "reason": "NoRoom"})),
+            Operation::Done(Verdict::Unhealthy)
+        );
+        assert!(matches!(
+            progress_of(json!({"succeeded": false, "reason": "NoRoom", "run": run})),
+            Operation::Pending(_)
+        ));
+    }
+
+    #[test]
+    fn a_copy_shows_its_use_its_limit_and_the_window_that_results() {
+        let window = |from: &str, until: &str| json!({"from": from, "until": until, "firstRevision": 1, "lastRevision": 2});
+        let copy: Recording = serde_json::from_value(json!({
+            "name": "default", "node": "cp1", "path": "/b", "time": "2026-01-01T00:00:00Z",
+            "snapshots": 2, "bytes": 300 << 20, "limitBytes": 500 << 20, "capBytes": 900 << 20,
+            "shortened": true,
+            "windows": [
+                window("2026-01-01T05:00:00Z", "2026-01-01T06:00:00Z"),
+                window("2025-12-31T22:00:00Z", "2025-12-31T23:59:00Z"),
+            ],
+        }))
+        .unwrap();
+        let expected = "
+NAME     WHERE  SNAPSHOTS  SIZE     LIMIT    RESTORABLE
+default  cp1    2          300 MiB  500 MiB  2026-01-01T05:00:00+00:00 to 2026-01-01T06:00:00+00:00
+                                             2025-12-31T22:00:00+00:00 to now
+default on cp1: the window was shortened to stay within the limit; its disk is too full for its cap of 900 MiB, so free space there
+";
+        assert_eq!(restorable(&[&copy], NOW, &TimeZone::UTC), expected);
+    }
+
+    #[test]
+    fn the_table_has_a_row_per_copy_and_explains_missing_backups() {
+        let nightly = json!({
+            "succeeded": true,
+            "reason": "Verified",
+            "message": "revision 4711 on cp2, cp3",
+            "newest": [copy("cp2"), copy("cp3")],
+        });
+        let full = json!({
+            "succeeded": false,
+            "reason": "NoRoom",
+            "message": "cp1: NoRoom: 2 GiB are missing",
+        });
+        let all = [
+            backup("nightly", json!({"schedule": "0 3 * * *"}), nightly),
+            backup("now", json!(null), full),
+            backup("often", json!({"backupIntervalInSecond": 60}), json!(null)),
+        ];
+        let all: Vec<Summary> = all.iter().map(summarize).collect();
+        let expected = "\
+NAME     SCHEDULE    STORE  REASON    TAKEN  REVISION  SIZE    KEPT  NEWEST
+nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp2:/var/lib/b/x.db.zst
+nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp3:/var/lib/b/x.db.zst
+now      once        Node   NoRoom    -      -         -       -     -
+often    every 60 s  Node   -         -      -         -       -     -
+now: NoRoom: cp1: NoRoom: 2 GiB are missing
+";
+        assert_eq!(text(&all, NOW), expected);
+        assert_eq!(name_suffix(NOW), "20260101000000");
+    }
+}

@@ -1,0 +1,9 @@
+//! `kubectl etcd` alone, for machines that cannot run the whole operator, such as a Mac.
+
+use std::process::ExitCode;
+
+fn main() -> ExitCode {
+    // ring is the only TLS provider. The call fails only if one is installed already.
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    etcd_operator_plugin::run_program()
+}

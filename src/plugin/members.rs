@@ -1,0 +1,92 @@
+//! `members`, and the table of members that other commands print too.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use etcd_operator_api::cluster::{MemberRole, MemberState};
+use etcd_operator_client::clock;
+use etcd_operator_types::Timestamp;
+
+use super::error::KubectlError;
+use super::format::{age, print_json};
+use super::lease::{self, NO_LEADER_ALERT};
+use super::session::Session;
+use super::verdict::Verdict;
+use etcd_operator_command::output::{Format, Output, errln, print, table};
+
+#[derive(Args)]
+pub(crate) struct Members {
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Members {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        let (cluster, leadership) =
+            tokio::try_join!(session.cluster(), lease::leadership(session))?;
+        print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
+        let Some(problem) = leadership.problem(clock::now(), &session.namespace) else {
+            return Ok(Verdict::Healthy);
+        };
+        errln!("{NO_LEADER_ALERT}: {problem}");
+        Ok(Verdict::Unhealthy)
+    }
+}
+
+pub(crate) fn print_members(members: &[MemberState], format: Format) -> Result<(), KubectlError> {
+    match format.output {
+        Output::Json => print_json(&members)?,
+        Output::Table => print(&member_table(members, &BTreeMap::new(), clock::now())),
+    }
+    Ok(())
+}
+
+/// The index of the column that is left out if no lag is known.
+const LAG_COLUMN: usize = 5;
+
+/// The members as a table. Sizes date from the last status change; lags are current, where they are
+/// known.
+pub(crate) fn member_table(
+    members: &[MemberState],
+    lags: &BTreeMap<String, u64>,
+    now: Timestamp,
+) -> String {
+    let mut rows = vec![
+        ["NODE", "MEMBER", "ROLE", "VERSION", "SIZE", "BEHIND", "HEALTH"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    let or_dash = |text: &str| if text.is_empty() { "-".to_owned() } else { text.to_owned() };
+    rows.extend(members.iter().map(|member| {
+        let name = if member.name.is_empty() { &member.id } else { &member.name };
+        let since = age(&member.last_transition_time, now);
+        vec![
+            or_dash(&member.node),
+            name.clone(),
+            role(member),
+            or_dash(&member.version),
+            member.db_size_mib.map_or_else(|| "-".into(), |mib| format!("{mib} MiB")),
+            lags.get(&member.node).map_or_else(|| "-".into(), ToString::to_string),
+            match (member.healthy, member.message.as_str()) {
+                // No time is given, because no controller records an outage of the whole cluster.
+                (true, _) => "healthy".to_owned(),
+                (false, "") => format!("UNHEALTHY for {since}"),
+                (false, why) => format!("UNHEALTHY for {since}: {why}"),
+            },
+        ]
+    }));
+    if lags.is_empty() {
+        rows.iter_mut().for_each(|row| drop(row.remove(LAG_COLUMN)));
+    }
+    table(&rows)
+}
+
+fn role(member: &MemberState) -> String {
+    let role = match member.role {
+        MemberRole::Voter => "voter",
+        MemberRole::Learner => "learner",
+        MemberRole::Boot => "boot",
+        MemberRole::Foreign => "foreign",
+    };
+    if member.leader { format!("{role}, leader") } else { role.to_owned() }
+}

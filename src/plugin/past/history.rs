@@ -1,0 +1,143 @@
+//! `history`: lists the changes of one object, or of all.
+
+use clap::Args;
+use etcd_operator_backup::history::{Change, Moment, Question};
+use etcd_operator_undo::diff::{self, Field};
+use serde::Serialize;
+use serde_json::Value;
+
+use super::resources::read_at;
+use super::summary::SummaryFlags;
+use super::target::{ObjectNamespace, Target};
+use super::{Interrupt, Past, Place, SourceFlags, failed, shown};
+use crate::error::KubectlError;
+use crate::format::print_json;
+use crate::session::Session;
+use crate::verdict::Verdict;
+use etcd_operator_command::output::{Format, Output, errln, print, table};
+
+#[derive(Args)]
+pub(crate) struct History {
+    /// The object, as for kubectl: `KIND/NAME` or `KIND NAME`. -n is its namespace.
+    #[arg(num_args = 1..=2, value_name = "KIND/NAME")]
+    object: Vec<String>,
+    #[command(flatten)]
+    namespace: ObjectNamespace,
+    #[command(flatten)]
+    summary: SummaryFlags,
+    #[command(flatten)]
+    source: SourceFlags,
+    /// Show the old and the new value of each field.
+    #[arg(long, requires = "object")]
+    diff: bool,
+    /// Do not hide the values of a Secret.
+    #[arg(long, requires = "diff")]
+    show_secrets: bool,
+    #[command(flatten)]
+    format: Format,
+}
+
+/// A change, as `-o json` prints it.
+#[derive(Serialize)]
+struct Row {
+    revision: i64,
+    /// Absent if it was before the history.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    time: Option<String>,
+    change: &'static str,
+    manager: String,
+    fields: Vec<Field>,
+}
+
+impl History {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        if self.object.is_empty() {
+            let namespace = self.namespace.or_default(session);
+            return self.summary.run(session, namespace, &self.source, self.format.output).await;
+        }
+        let target = Target::resolve(session, &self.object, &self.namespace).await?;
+        let place = Place::find(session, Moment::Latest, &self.source).await?;
+        let is_secret = target.resource.singular() == "secret" && !self.show_secrets;
+        let read = async |past: &Past| {
+            let (mut rows, mut old) = (Vec::new(), None);
+            for change in &past.answer.changes {
+                let new = after(&target, change, past).await?;
+                let mut row = row(change, old.as_ref(), new.as_ref());
+                for field in &mut row.fields {
+                    match self.diff {
+                        false => (field.old, field.new) = (None, None),
+                        true if is_secret => field.redact(),
+                        true => {}
+                    }
+                }
+                // An update may change nothing but the field managers.
+                let is_empty = old.is_some() && new.is_some() && row.fields.is_empty();
+                rows.extend((!is_empty).then_some(row));
+                old = new;
+            }
+            Ok((rows, past.answer.since))
+        };
+        let question = Question::Changes(target.keys(&place.prefix()));
+        let (rows, since) =
+            Past::with(session, &place, question, ("default", Interrupt::Ends), read).await?;
+        let since = since.map(|time| format!(" since {}", shown(time))).unwrap_or_default();
+        if rows.is_empty() {
+            return Err(failed(format!("{target} has not existed{since}")));
+        }
+        errln!("The changes of {target}{since}:");
+        match self.format.output {
+            Output::Json => print_json(&rows)?,
+            Output::Table => print(&text(&rows)),
+        }
+        Ok(Verdict::Healthy)
+    }
+}
+
+/// The object as a change has left it.
+pub(crate) async fn after(
+    target: &Target,
+    &Change { revision, version, .. }: &Change,
+    past: &Past,
+) -> Result<Option<Value>, KubectlError> {
+    if version == 0 {
+        return Ok(None);
+    }
+    let found = read_at(&past.client, &target.resource, &target.key, revision).await;
+    found
+        .map(Some)
+        .map_err(|why| failed(format!("cannot read {target} at revision {revision}: {why}")))
+}
+
+fn row(change: &Change, old: Option<&Value>, new: Option<&Value>) -> Row {
+    Row {
+        revision: change.revision,
+        time: change.time.map(shown),
+        change: match change.version {
+            0 => "deleted",
+            1 => "created",
+            _ => "updated",
+        },
+        manager: new.map(|new| diff::manager(old, new)).unwrap_or_default().to_owned(),
+        fields: old.zip(new).map(|(old, new)| diff::fields(old, new)).unwrap_or_default(),
+    }
+}
+
+fn text(rows: &[Row]) -> String {
+    let mut cells = vec![["REVISION", "TIME", "CHANGE", "MANAGER", "FIELDS"].map(str::to_owned)];
+    cells.extend(rows.iter().map(|row| {
+        let time = row.time.clone().unwrap_or_else(|| "earlier".into());
+        let paths = diff::paths(&row.fields);
+        [row.revision.to_string(), time, row.change.into(), row.manager.clone(), paths]
+    }));
+    let values = rows.iter().map(|row| {
+        let shown = row.fields.iter().filter(|it| it.old.is_some() || it.new.is_some());
+        shown.map(ToString::to_string).collect::<String>()
+    });
+    let table = table(&cells);
+    let values = std::iter::once(String::new()).chain(values);
+    table
+        .lines()
+        .zip(values)
+        .flat_map(|(line, values)| [line.to_owned(), "\n".into(), values])
+        .collect()
+}

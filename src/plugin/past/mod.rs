@@ -1,0 +1,166 @@
+//! Reads the past through a temporary API server (see `docs/design/undo.md`).
+//!
+//! Stored objects are protobuf of any version, JSON or ciphertext, and only an API server reads them
+//! all. It runs in a pod that is created with the user's own permissions.
+
+pub(crate) mod at;
+pub(crate) mod history;
+mod place;
+mod pod;
+pub(crate) mod resources;
+mod sources;
+mod summary;
+pub(crate) mod target;
+mod temporary;
+
+use std::path::PathBuf;
+
+use etcd_operator_backup::history::{Answer, Moment, Question, local_zone};
+use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_types::Timestamp;
+use k8s_openapi::ByteString;
+use serde_json::json;
+use tokio::process::Child;
+use tokio::signal::unix::{SignalKind, signal};
+
+pub(crate) use self::place::{Place, SourceFlags};
+use self::temporary::Temporary;
+use super::error::KubectlError;
+use super::session::Session;
+use etcd_operator_backup::history::pod::USER;
+use etcd_operator_command::output::errln;
+
+/// The ports among which one is chosen in the node's network. They are below the node ports.
+const HOST_PORTS: std::ops::Range<u16> = 20_000..30_000;
+
+/// A temporary API server.
+pub(crate) struct Past {
+    pub(crate) answer: Answer,
+    pub(crate) client: kube::Client,
+    dir: tempfile::TempDir,
+    _forward: Child,
+}
+
+/// Whether Ctrl-C ends the work with the past.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interrupt {
+    Ends,
+    /// The terminal sends it to the user's command too, which may be a shell.
+    IsTheCommands,
+}
+
+pub(crate) fn failed(error: impl std::fmt::Display) -> KubectlError {
+    KubectlError::Past(error.to_string())
+}
+
+/// A time in the user's zone.
+pub(crate) fn shown(time: Timestamp) -> String {
+    Moment::Time(time).describe(&local_zone())
+}
+
+/// Where the history starts that an answer is from.
+pub(crate) fn start_of(answer: &Answer) -> String {
+    answer.since.map_or_else(|| format!("revision {}", answer.start), shown)
+}
+
+/// Warns unless the history reaches back to this moment, and returns whether it does.
+pub(crate) fn reaches(answer: &Answer, since: Moment) -> bool {
+    let is_reached = answer.has_older
+        || match since {
+            Moment::Revision(revision) => answer.start < revision,
+            Moment::Time(time) => answer.since.is_some_and(|start| start <= time),
+            Moment::Latest => true,
+        };
+    if !is_reached {
+        errln!(
+            "This history starts at {}. If `kubectl etcd backups` shows a window before that, give \
+             its end with --until.",
+            start_of(answer)
+        );
+    }
+    is_reached
+}
+
+impl Past {
+    fn kubeconfig(&self) -> PathBuf {
+        self.dir.path().join("config")
+    }
+
+    /// Runs `work` with the API server, and removes that afterwards. `namespace` is the default of its
+    /// kubeconfig.
+    pub(crate) async fn with<T>(
+        session: &Session,
+        place: &Place,
+        question: Question,
+        (namespace, interrupt): (&str, Interrupt),
+        work: impl AsyncFnOnce(&Self) -> Result<T, KubectlError>,
+    ) -> Result<T, KubectlError> {
+        let key = rcgen::KeyPair::generate().map_err(failed)?;
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, USER);
+        let certificate = params.self_signed(&key).map_err(failed)?.pem();
+        let host_port = HOST_PORTS.cycle().nth(std::process::id() as usize % 10_000);
+        // A bucket is reached from the node's network, as in a restore.
+        let first_port = host_port.filter(|_| place.bucket.is_some());
+        let (pod, of_host) = (
+            Temporary::new(session, place, question.clone(), &certificate, first_port)?,
+            Temporary::new(session, place, question, &certificate, host_port)?,
+        );
+        let user = json!({
+            "client-certificate-data": ByteString(certificate.into()),
+            "client-key-data": ByteString(key.serialize_pem().into()),
+        });
+        let start = async {
+            errln!("Starting a temporary API server on {} (pod {}) ...", place.node, pod.name);
+            match pod.connect(&user, namespace).await {
+                Err(KubectlError::NoPodNetwork(why)) => {
+                    errln!(
+                        "The pod network does not work ({why}), so it uses the node's loopback."
+                    );
+                    of_host.connect(&user, namespace).await
+                }
+                other => other,
+            }
+        };
+        let run = async {
+            let past = tokio::select! {
+                past = start => past?,
+                () = shutdown_signal() => return Err(KubectlError::Interrupted),
+            };
+            tokio::select! {
+                result = work(&past) => result,
+                () = shutdown_signal(), if interrupt == Interrupt::Ends => Err(KubectlError::Interrupted),
+            }
+        };
+        let result = tokio::select! {
+            result = run => result,
+            () = received(SignalKind::terminate()) => Err(KubectlError::Interrupted),
+            () = received(SignalKind::hangup()) => Err(KubectlError::Interrupted),
+        };
+        tokio::join!(pod.delete(), of_host.delete());
+        result
+    }
+
+    /// Answers a question that needs no API server.
+    pub(crate) async fn ask(
+        session: &Session,
+        place: &Place,
+        question: Question,
+    ) -> Result<Answer, KubectlError> {
+        let pod = Temporary::new(session, place, question, "", None)?;
+        let result = tokio::select! {
+            prepared = pod.prepare() => prepared.map(|it| it.answer),
+            () = shutdown_signal() => Err(KubectlError::Interrupted),
+            () = received(SignalKind::hangup()) => Err(KubectlError::Interrupted),
+        };
+        pod.delete().await;
+        result
+    }
+}
+
+async fn received(kind: SignalKind) {
+    match signal(kind) {
+        Ok(mut signals) => _ = signals.recv().await,
+        Err(_) => std::future::pending().await,
+    }
+}

@@ -1,0 +1,241 @@
+//! Chooses the node on which the past is read, and the history there.
+
+use clap::Args;
+use etcd_operator_api::cluster::{BackupEncryption, CONTROL_PLANE_LABEL, MemberRole};
+use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_backup::history::Moment;
+use etcd_operator_backup::{Bucket, Identities};
+use etcd_operator_types::names::CLUSTER_LABEL;
+use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Secret};
+use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
+
+use super::failed;
+use super::sources::{Sources, configure};
+use crate::error::KubectlError;
+use crate::session::Session;
+use etcd_operator_backup::history::pod::Source;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::errln;
+
+/// Where the past is read from.
+#[derive(Args)]
+pub(crate) struct SourceFlags {
+    /// Read from this EtcdBackup, from BACKUP:FILE, one of its older backups, or from NODE:/PATH, a
+    /// snapshot of any tool on a control-plane node. Default: the continuous backup on the nodes.
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<String>,
+    #[command(flatten)]
+    identity: IdentityFlag,
+}
+
+impl SourceFlags {
+    /// The flag that repeats `--from` in a command that is printed.
+    pub(crate) fn repeated(&self) -> String {
+        self.from.as_ref().map(|it| format!(" --from {it}")).unwrap_or_default()
+    }
+}
+
+/// A node with a history, and the pods there from which the temporary one is derived.
+pub(crate) struct Place {
+    /// The operator's namespace.
+    pub(super) namespace: String,
+    pub(super) cluster: String,
+    pub(super) node: String,
+    pub(super) source: Source,
+    /// Whether the status does not say that the recording goes on.
+    pub(super) may_use_member: bool,
+    keys: Identities,
+    pub(super) bucket: Option<Bucket>,
+    pub(super) agent: PodSpec,
+    pub(super) etcd: Container,
+    pub(super) api_server: PodSpec,
+}
+
+impl Place {
+    /// A place that has this moment. For a search, that is the latest.
+    pub(crate) async fn find(
+        session: &Session,
+        moment: Moment,
+        SourceFlags { identity, from }: &SourceFlags,
+    ) -> Result<Self, KubectlError> {
+        let cluster = datastore(session).await?;
+        let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
+        let api = Api::<EtcdBackup>::namespaced(session.client(), &namespace);
+        let backups = api.list(&ListParams::default()).await;
+        let backups = backups.map_err(|error| session.explain("etcdbackups", error))?.items;
+        let own = Vec::from_iter(backups.into_iter().filter(|it| it.spec.cluster_name == name));
+        let Sources { all: mut sources, bucket, is_current } =
+            Sources::of(from.as_deref(), &own, moment)?;
+        let bucket = match bucket {
+            Some(bucket) => Some(configure(session, &namespace, &bucket).await?),
+            None => None,
+        };
+        let keys = match identity.keys() {
+            keys if keys.is_empty() && !sources.is_empty() => {
+                secret_keys(session, &cluster).await?
+            }
+            keys => keys,
+        };
+        let is_locked = keys.is_empty() && cluster.spec.backup_encryption.is_some();
+        let mut members = cluster.status.unwrap_or_default().member_states;
+        let nodes = Vec::from_iter(members.iter().map(|it| it.node.clone()));
+        members.retain(|member| member.healthy && member.role == MemberRole::Voter);
+        members.sort_by_key(|member| member.leader);
+        if from.is_none() && (sources.is_empty() || is_locked) {
+            let why = match sources.is_empty() {
+                true => "No continuous backup is being recorded on the nodes",
+                false => "The backups are encrypted, and there is no --identity",
+            };
+            errln!("{why}, so only etcd's own history of the last minutes is known.");
+            sources = members.iter().map(|it| (it.node.clone(), Source::Member)).collect();
+        }
+        if bucket.is_some()
+            && let Some((_, source)) = sources.pop()
+        {
+            sources = members.iter().map(|it| (it.node.clone(), source.clone())).collect();
+        }
+        sources.retain(|(node, _)| members.iter().any(|member| member.node == *node));
+        for (node, source) in sources {
+            let on_node =
+                ListParams::default().fields(&format!("spec.nodeName={node},status.phase=Running"));
+            // A temporary API server is no model for another.
+            let on_node = on_node.labels("app.kubernetes.io/component!=past");
+            let mut pods = Vec::new();
+            for namespace in std::collections::BTreeSet::from([&*namespace, "kube-system"]) {
+                let listed =
+                    Api::<Pod>::namespaced(session.client(), namespace).list(&on_node).await;
+                pods.extend(listed.map_err(|error| session.explain("pods", error))?);
+            }
+            let with = |key: &str, value: &str| {
+                let is_it = |pod: &&Pod| pod.labels().get(key).is_some_and(|it| it == value);
+                Vec::from_iter(pods.iter().filter(is_it).filter_map(|pod| pod.spec.clone()))
+            };
+            let agent = with("app.kubernetes.io/component", "agent").into_iter().find(|spec| {
+                spec.service_account_name.as_deref().is_some_and(|it| it.contains("etcd-operator"))
+            });
+            let mut etcd = with(CLUSTER_LABEL, &name).into_iter().flat_map(|spec| spec.containers);
+            let api_server =
+                pods.iter().filter_map(|pod| pod.spec.clone()).find_map(only_api_server);
+            if let (Some(agent), Some(etcd), Some(api_server)) =
+                (agent, etcd.find(|it| it.name == "etcd"), api_server)
+            {
+                return Ok(Self {
+                    namespace,
+                    cluster: name,
+                    node,
+                    source,
+                    may_use_member: from.is_none() && !is_current,
+                    keys,
+                    bucket,
+                    agent,
+                    etcd,
+                    api_server,
+                });
+            }
+        }
+        let advice = advice_on_nodes(session, &nodes).await;
+        Err(failed(format!(
+            "no node with that history runs a healthy member, an agent and the pod of an API server; {}",
+            advice.as_deref().unwrap_or("see `kubectl etcd status`")
+        )))
+    }
+
+    /// Whether the pod gets keys or a bucket.
+    pub(super) fn has_secrets(&self) -> bool {
+        self.bucket.is_some() || !self.keys.is_empty() && !matches!(self.source, Source::Member)
+    }
+
+    /// Those, encrypted to the pod's key. Returns `None` if the text is no such key.
+    pub(super) fn seal(&self, recipient: String) -> Option<String> {
+        let to = &[recipient];
+        let keys = if self.keys.is_empty() { String::new() } else { self.keys.seal(to).ok()? };
+        match &self.bucket {
+            Some(bucket) => Some(format!("{keys}\n{}", bucket.seal(to).ok()?)),
+            None => Some(keys),
+        }
+    }
+
+    /// Whether it is a single snapshot, which has hardly any history.
+    pub(crate) fn is_snapshot(&self) -> bool {
+        matches!(self.source, Source::File(_) | Source::Object(_))
+    }
+
+    /// The API server's program and its arguments.
+    pub(super) fn command(&self) -> Vec<&str> {
+        self.api_server.containers.iter().flat_map(words).collect()
+    }
+
+    /// The values of one of the API server's flags.
+    pub(super) fn flag(&self, name: &str) -> Vec<&str> {
+        let words = self.command();
+        let (flag, mut values) = (format!("--{name}"), Vec::new());
+        for (index, word) in words.iter().enumerate() {
+            match word.strip_prefix(&flag) {
+                Some("") => values.extend(words.get(index + 1)),
+                Some(rest) => values.extend(rest.strip_prefix('=')),
+                None => {}
+            }
+        }
+        values
+    }
+
+    /// The prefix of the objects' keys.
+    pub(crate) fn prefix(&self) -> String {
+        format!("/{}", self.flag("etcd-prefix").pop().unwrap_or("registry").trim_matches('/'))
+    }
+}
+
+/// The accident may have taken the Node of a member, or the label that its agent needs. A kubelet
+/// registers only when it starts, and may not give itself that label.
+async fn advice_on_nodes(session: &Session, nodes: &[String]) -> Option<String> {
+    for name in nodes {
+        let next = format!(
+            "run `kubectl label node {name} {CONTROL_PLANE_LABEL}=`, and try again once its pods run"
+        );
+        match Api::<Node>::all(session.client()).get_opt(name).await.ok()? {
+            None => return Some(format!("Node {name} is gone: restart its kubelet, {next}")),
+            Some(node) if !node.labels().contains_key(CONTROL_PLANE_LABEL) => {
+                return Some(format!("Node {name} lacks the label of the control plane: {next}"));
+            }
+            Some(_) => {}
+        }
+    }
+    None
+}
+
+fn words(container: &Container) -> impl Iterator<Item = &str> {
+    [&container.command, &container.args].into_iter().flatten().flatten().map(String::as_str)
+}
+
+/// The pod without its sidecars, if it is an API server's.
+fn only_api_server(mut pod: PodSpec) -> Option<PodSpec> {
+    pod.containers
+        .retain(|it| words(it).any(|word| word.rsplit('/').next() == Some("kube-apiserver")));
+    pod.containers.truncate(1);
+    (!pod.containers.is_empty()).then_some(pod)
+}
+
+/// The keys in the cluster's Secret, if it names one.
+async fn secret_keys(session: &Session, cluster: &EtcdCluster) -> Result<Identities, KubectlError> {
+    let Some(name) = cluster.spec.identity_secret() else { return Ok(Identities::default()) };
+    let api = Api::<Secret>::namespaced(session.client(), &cluster.namespace().unwrap_or_default());
+    let unusable = |why: String| failed(format!("Secret {name}: {why}; or pass --identity FILE"));
+    let secret = api.get(name).await.map_err(|error| unusable(error.to_string()))?;
+    let text = secret.data.and_then(|mut it| it.remove(BackupEncryption::SECRET_KEY));
+    let keys = String::from_utf8_lossy(&text.unwrap_or_default().0).parse::<Identities>();
+    keys.map_err(|error| unusable(error.to_string()))
+}
+
+async fn datastore(session: &Session) -> Result<EtcdCluster, KubectlError> {
+    let all = Api::<EtcdCluster>::all(session.client()).list(&ListParams::default()).await;
+    let all = all.map_err(|error| session.explain("etcdclusters", error))?;
+    let is_datastore = |it: &EtcdCluster| {
+        let has_members = it.status.as_ref().is_some_and(|it| !it.member_states.is_empty());
+        has_members && Mode::of_spec(&it.spec).is_datastore
+    };
+    let none =
+        || failed("the operator does not run this cluster's own etcd; see `etcd-operator adopt`");
+    all.into_iter().find(is_datastore).ok_or_else(none)
+}

@@ -1,0 +1,161 @@
+//! Discovery, and requests for objects of any resource as plain JSON.
+
+use etcd_operator_undo::json::text;
+use etcd_operator_undo::{Key, Resource, encode};
+use kube::Client;
+use kube::core::discovery::v2::{APIGroupDiscovery, APIGroupDiscoveryList, APIVersionDiscovery};
+use serde_json::Value;
+
+const JSON: &str = "application/json";
+const MANAGER: &str = "fieldManager=kubectl-etcd-undelete";
+
+/// All resources, in the order in which kubectl resolves a name.
+pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Resource>> {
+    let (core, others) = tokio::try_join!(
+        client.list_core_api_versions_aggregated(),
+        client.list_api_groups_aggregated()
+    )?;
+    Ok([core, others].into_iter().flat_map(all_in).collect())
+}
+
+/// Those whose objects can be listed and created.
+fn all_in(groups: APIGroupDiscoveryList) -> Vec<Resource> {
+    let mut all: Vec<Resource> = Vec::new();
+    for APIGroupDiscovery { metadata, versions } in groups.items {
+        let (first, group) = (all.len(), metadata.and_then(|it| it.name).unwrap_or_default());
+        for APIVersionDiscovery { version, resources, .. } in versions {
+            for found in resources {
+                let can = |verb: &str| found.verbs.iter().any(|it| it == verb);
+                let plural = found.resource.unwrap_or_default();
+                if let Some(known) = all.iter_mut().skip(first).find(|it| it.plural == plural) {
+                    known.versions.extend(version.clone());
+                } else if can("list") && can("create") {
+                    all.push(Resource {
+                        group: group.clone(),
+                        plural,
+                        kind: found.response_kind.and_then(|it| it.kind).unwrap_or_default(),
+                        versions: Vec::from_iter(version.clone()),
+                        short_names: found.short_names,
+                        categories: found.categories,
+                        is_namespaced: found.scope.as_deref() == Some("Namespaced"),
+                    });
+                }
+            }
+        }
+    }
+    all
+}
+
+/// Why an object of the past cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unreadable {
+    #[error("it is not in the history")]
+    Missing,
+    #[error("the API server no longer serves its resource")]
+    NotServed,
+    #[error("{}", describe(.0))]
+    Api(Box<kube::Error>),
+}
+
+/// An object as it was at a revision. Only a list can ask for that. If a version needs a conversion
+/// webhook that is gone, the next one is tried.
+pub(crate) async fn read_at(
+    client: &Client,
+    resource: &Resource,
+    Key { namespace, name, .. }: &Key,
+    revision: i64,
+) -> Result<Value, Unreadable> {
+    let name = name.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    let selector = encode(&format!("metadata.name={name}"));
+    let query =
+        format!("fieldSelector={selector}&resourceVersion={revision}&resourceVersionMatch=Exact");
+    let mut why = Unreadable::Missing;
+    for version in resource.api_versions() {
+        let request = http::Request::get(format!("{}?{query}", resource.path(&version, namespace)));
+        match send(client, request, None)
+            .await
+            .map(|mut it| it.pointer_mut("/items/0").map(Value::take))
+        {
+            Ok(Some(Value::Object(mut fields))) => {
+                fields.insert("apiVersion".into(), version.into());
+                fields.insert("kind".into(), resource.kind.as_str().into());
+                return Ok(fields.into());
+            }
+            Ok(_) => {}
+            Err(error) => why = Unreadable::Api(Box::new(error)),
+        }
+    }
+    Err(why)
+}
+
+/// Whether the API server could not call a webhook.
+pub(crate) fn is_of_webhook(error: &kube::Error) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains("failed calling webhook"))
+}
+
+/// The API server's own message, if there is one.
+pub(crate) fn describe(error: &kube::Error) -> String {
+    match error {
+        kube::Error::Api(status) if is_of_webhook(error) => format!(
+            "{}. If it cannot run, find it among the validatingwebhookconfigurations and the \
+             mutatingwebhookconfigurations, set its failurePolicy to Ignore, run this again, and set \
+             it back",
+            status.message
+        ),
+        kube::Error::Api(status) => status.message.clone(),
+        other => etcd_operator_command::api_error::describe(other),
+    }
+}
+
+/// Whether a request has failed with this status.
+pub(crate) fn has_code<T>(result: &kube::Result<T>, code: u16) -> bool {
+    matches!(result, Err(kube::Error::Api(status)) if status.code == code)
+}
+
+async fn send(
+    client: &Client,
+    request: http::request::Builder,
+    body: Option<&Value>,
+) -> kube::Result<Value> {
+    let body = body.map(|body| body.to_string().into_bytes()).unwrap_or_default();
+    client.request(request.body(body).map_err(kube::Error::HttpError)?).await
+}
+
+/// Returns `None` if the object or its resource does not exist.
+pub(crate) async fn get(client: &Client, path: &str) -> kube::Result<Option<Value>> {
+    match send(client, http::Request::get(path), None).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+pub(crate) async fn create(client: &Client, path: &str, object: &Value) -> kube::Result<Value> {
+    send(
+        client,
+        http::Request::post(format!("{path}?{MANAGER}")).header("content-type", JSON),
+        Some(object),
+    )
+    .await
+}
+
+pub(crate) async fn merge(client: &Client, path: &str, patch: &Value) -> kube::Result<Value> {
+    let request = http::Request::patch(format!("{path}?{MANAGER}"))
+        .header("content-type", "application/merge-patch+json");
+    send(client, request, Some(patch)).await
+}
+
+/// Fails unless the live object has the `resourceVersion` of this one.
+pub(crate) async fn replace(client: &Client, path: &str, object: &Value) -> kube::Result<Value> {
+    let request = http::Request::put(format!("{path}?fieldManager=kubectl-etcd-revert"));
+    send(client, request.header("content-type", JSON), Some(object)).await
+}
+
+/// A merge patch that fails if the object has changed since it was read.
+pub(crate) fn unless_changed(live: &Value, mut patch: Value) -> Value {
+    let version = text(live, "/metadata/resourceVersion");
+    if let Some(patch) = patch.as_object_mut() {
+        let metadata = patch.entry("metadata").or_insert_with(|| serde_json::json!({}));
+        etcd_operator_undo::json::set(metadata, "", "resourceVersion", version);
+    }
+    patch
+}

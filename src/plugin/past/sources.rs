@@ -1,0 +1,113 @@
+//! What `--from` means, according to the status of the EtcdBackups.
+
+use std::path::Path;
+use std::slice::from_ref;
+
+use etcd_operator_api::EtcdBackup;
+use etcd_operator_api::backup::{Bucket, Recording};
+use etcd_operator_backup::history::{Moment, check_reported, local_zone};
+use etcd_operator_client::clock;
+use etcd_operator_stores::{StoreError, configure_bucket};
+use k8s_openapi::api::core::v1::ConfigMap;
+use kube::{Api, ResourceExt as _};
+
+use super::failed;
+use crate::error::KubectlError;
+use crate::session::Session;
+use etcd_operator_backup::history::pod::Source;
+use etcd_operator_types::names::CONFIG_MAP;
+
+const ALLOWED_LOCATIONS: &str = "ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS";
+
+/// The histories that can be read.
+pub(super) struct Sources {
+    /// Each with its node, the best one first. Those in a bucket have no node.
+    pub(super) all: Vec<(String, Source)>,
+    pub(super) bucket: Option<Bucket>,
+    /// Whether the status says that one of them is being recorded.
+    pub(super) is_current: bool,
+}
+
+impl Sources {
+    /// Without `from`, they are the continuous backups on the nodes.
+    pub(super) fn of(
+        from: Option<&str>,
+        backups: &[EtcdBackup],
+        moment: Moment,
+    ) -> Result<Self, KubectlError> {
+        let Some(from) = from else {
+            let copies = backups.iter().flat_map(|it| &it.status).flat_map(|it| &it.recordings);
+            return recordings(copies.filter(|it| !it.node.is_empty()).cloned().collect(), moment);
+        };
+        let (name, file) = from.split_once(':').unwrap_or((from, ""));
+        if file.starts_with('/') {
+            let all = vec![(name.into(), Source::File(file.into()))];
+            return Ok(Self { all, bucket: None, is_current: false });
+        }
+        let refuse = |why: &str| Err(failed(format!("--from {from}: {why}")));
+        let Some(backup) = backups.iter().find(|it| it.name_any() == name) else {
+            return refuse(
+                "it is neither an EtcdBackup (see `kubectl etcd backups`) nor NODE:/PATH",
+            );
+        };
+        let (status, bucket) = (backup.status.clone().unwrap_or_default(), backup.spec.bucket());
+        let mut copies = status.recordings;
+        copies.retain(|it| it.node.is_empty() == bucket.is_some());
+        if file.is_empty() && !copies.is_empty() {
+            return Ok(Self { bucket, ..recordings(copies, moment)? });
+        }
+        let all = Vec::from_iter(status.newest.into_iter().map(|copy| {
+            let newest = Path::new(&copy.taken.path);
+            let path = if file.is_empty() { newest.into() } else { newest.with_file_name(file) };
+            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+            (copy.node, if bucket.is_some() { Source::Object(name) } else { Source::File(path) })
+        }));
+        match all.is_empty() {
+            true => refuse("it has no backup yet"),
+            false => Ok(Self { all, bucket, is_current: false }),
+        }
+    }
+}
+
+/// The copies that have the moment, those that reach back furthest first. Without a controller the
+/// status is outdated, and the agents may be recording all the same.
+fn recordings(mut copies: Vec<Recording>, moment: Moment) -> Result<Sources, KubectlError> {
+    let (now, zone) = (clock::now(), local_zone());
+    let is_current = copies.iter().any(|copy| copy.is_current(now));
+    if is_current {
+        check_reported(&copies, moment, now, &zone).map_err(KubectlError::Moment)?;
+    }
+    copies.retain(|copy| match moment {
+        _ if !is_current => true,
+        Moment::Latest => copy.is_current(now),
+        _ => check_reported(from_ref(copy), moment, now, &zone).is_ok(),
+    });
+    copies.sort_by_key(|copy| copy.windows.last().map(|window| window.first_revision));
+    let all = copies.into_iter().map(|Recording { node, name, .. }| match node.is_empty() {
+        true => (node, Source::Bucket { is_current }),
+        false => (node, Source::Recording(name)),
+    });
+    Ok(Sources { all: all.collect(), bucket: None, is_current })
+}
+
+/// Reads a bucket's Secrets with the user's permissions, so that no controller is needed.
+pub(super) async fn configure(
+    session: &Session,
+    namespace: &str,
+    bucket: &Bucket,
+) -> Result<etcd_operator_backup::Bucket, KubectlError> {
+    let secrets = Api::namespaced(session.client(), namespace);
+    let settings =
+        Api::<ConfigMap>::namespaced(session.client(), namespace).get_opt(CONFIG_MAP).await;
+    let settings = settings.map_err(|error| session.explain("configmaps", error))?;
+    let allowed = settings.and_then(|it| it.data?.remove(ALLOWED_LOCATIONS)).unwrap_or_default();
+    let allowed = allowed.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned);
+    configure_bucket(&secrets, bucket, &Vec::from_iter(allowed)).await.map_err(
+        |error| match error {
+            StoreError::SecretForbidden { name, .. } => {
+                failed(format!("--from: you need the permission to get Secret {namespace}/{name}"))
+            }
+            other => failed(format!("--from: {other}")),
+        },
+    )
+}

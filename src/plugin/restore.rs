@@ -1,0 +1,451 @@
+//! `restore`: creates an EtcdRestore, and follows it while the API's own data is replaced.
+
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_api::backup::{Bucket, restorable};
+use etcd_operator_api::condition::{ConditionType, is_true};
+use etcd_operator_api::restore::restore_id;
+use etcd_operator_api::restore::{ClusterRef, EtcdRestoreSpec, NodeBackup};
+use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
+use etcd_operator_backup::history::{Moment, check_reported, local_zone};
+use etcd_operator_client::clock;
+use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_types::{RestorePhase, Timestamp};
+use kube::ResourceExt;
+use kube::api::{ListParams, PostParams};
+
+use super::error::KubectlError;
+use super::format::{age, name_suffix};
+use super::session::Session;
+use super::verdict::Verdict;
+use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::errln;
+
+/// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
+/// half of that within a day.
+const RESTORE_REVISION_JUMP: u64 = 500_000_000;
+const API_IS_DOWN: &str =
+    "the Kubernetes API does not respond, which is expected while its data is replaced";
+
+/// How a restore finished.
+#[derive(Debug, PartialEq, Eq)]
+enum Outcome {
+    Restored,
+    /// It failed or was cancelled. The text is for the user.
+    Abandoned(String),
+}
+
+/// The data that the Kubernetes API serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ApiData {
+    Original,
+    /// That of the backup, as far as is known.
+    Restored,
+}
+
+#[derive(Args)]
+pub(crate) struct Restore {
+    /// The EtcdBackup whose latest backup is restored, or its moment --to.
+    #[arg(required_unless_present = "node")]
+    backup: Option<String>,
+    /// Restore this backup instead of the latest, by its path on a node (see `snapshot list`) or in
+    /// the bucket.
+    #[arg(long)]
+    path: Option<String>,
+    /// The node that stores --path, unless it is in a bucket.
+    #[arg(long, requires = "path")]
+    node: Option<String>,
+    #[command(flatten)]
+    to: To,
+    #[command(flatten)]
+    identity: IdentityFlag,
+    /// Confirm that all writes since the backup will be lost, in every namespace.
+    #[arg(long)]
+    may_lose_writes: bool,
+    /// How long to wait. The restore continues after a timeout.
+    #[arg(long, default_value_t = 3600, value_name = "SECONDS")]
+    timeout: u64,
+}
+
+impl Restore {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        let object = session.cluster().await?;
+        let cluster = object.name_any();
+        let backup = self.get_backup(session, &cluster).await?;
+        let (path, node) = (self.path.as_deref(), self.node.as_deref());
+        let (to, now) = (self.to.to, clock::now());
+        let (mut spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, to, now)?;
+        if !self.may_lose_writes {
+            return Err(KubectlError::RestoreNotConfirmed { cluster, backup: what });
+        }
+        check_ready(object, &session.namespace)?;
+        spec.sealed_identity = self.seal_identity(session).await?;
+
+        let name = format!("restore-{}", name_suffix(clock::now()));
+        let cancel = format!("kubectl -n {} delete etcdrestore {name}", session.namespace);
+        let restore = EtcdRestore::new(&name, spec);
+        let created = session.api().create(&PostParams::default(), &restore).await;
+        let created = created.map_err(|error| {
+            errln!("if the EtcdRestore was created despite this error, cancel it with: {cancel}");
+            session.explain("etcdrestores", error)
+        })?;
+        errln!(
+            "{name}: restoring {what}. Until the data is replaced, you can cancel with: {cancel}"
+        );
+        let poll = async || Ok(poll(session, &created, &cluster).await);
+        let outcome = tokio::select! {
+            outcome = follow(Duration::from_secs(self.timeout), poll) => outcome,
+            () = shutdown_signal() => None,
+        };
+        match outcome {
+            Some(Outcome::Restored) => {
+                errln!(
+                    "{cluster} is restored. The other members rejoin automatically; see `kubectl \
+                     etcd status`"
+                );
+                Ok(Verdict::Healthy)
+            }
+            Some(Outcome::Abandoned(why)) => {
+                errln!("{why}");
+                Ok(Verdict::Unhealthy)
+            }
+            None => {
+                errln!("{name} continues without this command. To cancel it: {cancel}");
+                Ok(Verdict::Progressing)
+            }
+        }
+    }
+
+    /// Encrypts the keys for all agents, because the controller chooses the node.
+    async fn seal_identity(&self, session: &Session) -> Result<Option<String>, KubectlError> {
+        let keys = self.identity.keys();
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        let members: Vec<EtcdMember> = session.list(&ListParams::default()).await?;
+        let agents = members.into_iter().filter_map(|member| member.status?.agent_recipient);
+        let agents = Vec::from_iter(std::collections::BTreeSet::from_iter(agents));
+        keys.seal(&agents).map(Some).map_err(|_| KubectlError::NoAgentKey)
+    }
+
+    /// The named EtcdBackup. It must belong to `cluster`, as a namespace may have several clusters.
+    async fn get_backup(
+        &self,
+        session: &Session,
+        cluster: &str,
+    ) -> Result<Option<EtcdBackup>, KubectlError> {
+        let Some(name) = &self.backup else { return Ok(None) };
+        let backup = session.api::<EtcdBackup>().get(name).await;
+        let backup = backup.map_err(|error| session.explain("etcdbackups", error))?;
+        if backup.spec.cluster_name != cluster {
+            return Err(KubectlError::ForeignBackup {
+                backup: backup.name_any(),
+                owner: backup.spec.cluster_name,
+                cluster: cluster.to_owned(),
+            });
+        }
+        Ok(Some(backup))
+    }
+}
+
+/// Rejects a restore that cannot start now, because it would start unattended at some later time.
+fn check_ready(cluster: EtcdCluster, namespace: &str) -> Result<(), KubectlError> {
+    let name = cluster.name_any();
+    let status = cluster.status.unwrap_or_default();
+    if let Some(running) = status.restore {
+        return Err(KubectlError::RestoreInProgress {
+            id: running.id,
+            namespace: namespace.to_owned(),
+        });
+    }
+    if !is_true(&status.conditions, ConditionType::Ready) {
+        return Err(KubectlError::NotReady {
+            cluster: name,
+            reason: status.reason,
+            message: status.message,
+        });
+    }
+    Ok(())
+}
+
+async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Operation<Outcome> {
+    let restore = session.api::<EtcdRestore>().get_opt(&created.name_any()).await;
+    // When the datastore is restored, the EtcdRestore is lost with all other writes since the
+    // backup. Only the EtcdCluster shows the result then.
+    let cluster = session.api::<EtcdCluster>().get_opt(cluster).await;
+    match restore.and_then(|restore| Ok((restore, cluster?))) {
+        Ok((restore, cluster)) => {
+            let data = match restore {
+                Some(_) => ApiData::Original,
+                None => api_data(session, created).await,
+            };
+            progress(&restore_id(created), restore.as_ref(), cluster.as_ref(), data)
+        }
+        Err(error) => Operation::Pending(match session.explain("etcdrestores", error) {
+            KubectlError::Unreachable { .. } | KubectlError::Slow(_) => API_IS_DOWN.into(),
+            error => error.to_string(),
+        }),
+    }
+}
+
+/// Compares the API's current revision with the one at which the EtcdRestore was created.
+async fn api_data(session: &Session, created: &EtcdRestore) -> ApiData {
+    let revision = |version: Option<String>| version?.parse::<u64>().ok();
+    let initial = revision(created.resource_version()).unwrap_or(0);
+    let list = session.api::<EtcdRestore>().list(&ListParams::default().limit(1)).await;
+    match list.ok().and_then(|list| revision(list.metadata.resource_version)) {
+        Some(current) if current < initial + RESTORE_REVISION_JUMP => ApiData::Original,
+        Some(_) | None => ApiData::Restored,
+    }
+}
+
+/// The spec of the EtcdRestore, and a description of the backup.
+fn restore_spec(
+    cluster: &str,
+    backup: Option<&EtcdBackup>,
+    path: Option<&str>,
+    node: Option<&str>,
+    to: Option<Moment>,
+    now: Timestamp,
+) -> Result<(EtcdRestoreSpec, String), KubectlError> {
+    let name = backup.map(ResourceExt::name_any).unwrap_or_default();
+    let newest =
+        backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
+    let recordings = backup.and_then(|backup| Some(&backup.status.as_ref()?.recordings[..]));
+    let (recordings, zone) = (recordings.unwrap_or_default(), local_zone());
+    let moment = to.unwrap_or(Moment::Latest);
+    let what = match (path, newest) {
+        (Some(path), _) if to.is_some() => format!("{} of {path}", moment.describe(&zone)),
+        (Some(path), _) => path.to_owned(),
+        _ if !recordings.is_empty() => {
+            check_reported(recordings, moment, now, &zone).map_err(KubectlError::Moment)?;
+            let end = restorable(recordings, now).last().map_or(now, |(_, until)| *until);
+            match moment {
+                Moment::Latest => {
+                    format!("the last moment of {name} ({} old)", age(&end.to_string(), now))
+                }
+                _ => format!("{} of {name}", moment.describe(&zone)),
+            }
+        }
+        _ if to.is_some() => return Err(KubectlError::NotContinuous(name)),
+        (None, Some(taken)) => {
+            let (revision, age) = (taken.revision, age(&taken.time, now));
+            format!("the latest backup of {name} (revision {revision}, {age} old)")
+        }
+        (None, None) => return Err(KubectlError::NoBackupYet(name)),
+    };
+    let mut spec = EtcdRestoreSpec {
+        etcd_cluster: ClusterRef { name: cluster.to_owned() },
+        backup_storage_type: backup.map(|backup| backup.spec.storage_type).unwrap_or_default(),
+        node: None,
+        s3: None,
+        abs: None,
+        gcs: None,
+        to: moment.to_api(),
+        sealed_identity: None,
+    };
+    let recorded = recordings.first().map(|copy| copy.path.as_str());
+    let location =
+        path.or(recorded).or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
+    let bucket = backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location));
+    match (bucket, path, node) {
+        (Some(_), _, Some(_)) => return Err(KubectlError::StoredInBucket(name)),
+        (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
+        (Some(Bucket::Abs(abs)), ..) => spec.abs = Some(abs),
+        (Some(Bucket::Gcs(gcs)), ..) => spec.gcs = Some(gcs),
+        (None, Some(_), None) => return Err(KubectlError::StoredOnNodes(name)),
+        (None, Some(path), Some(node)) => {
+            spec.node = Some(NodeBackup {
+                node_name: node.to_owned(),
+                path: path.to_owned(),
+                ..NodeBackup::default()
+            });
+        }
+        (None, None, _) => {
+            spec.node = Some(NodeBackup { backup_name: name, ..NodeBackup::default() })
+        }
+    }
+    Ok((spec, what))
+}
+
+/// The progress of the restore with this ID. `restore` is `None` once the object is gone.
+fn progress(
+    id: &str,
+    restore: Option<&EtcdRestore>,
+    cluster: Option<&EtcdCluster>,
+    data: ApiData,
+) -> Operation<Outcome> {
+    let is_restored = cluster
+        .and_then(|cluster| cluster.status.as_ref())
+        .is_some_and(|status| status.restored.iter().any(|one| one == id));
+    let status = restore.map(|restore| restore.status.clone().unwrap_or_default());
+    match status {
+        _ if is_restored => Operation::Done(Outcome::Restored),
+        Some(status) if status.phase() == Some(RestorePhase::Failed) => {
+            Operation::Done(Outcome::Abandoned(format!("{}: {}", status.reason, status.message)))
+        }
+        Some(status) if status.reason.is_empty() => {
+            Operation::Pending(WAITING_FOR_CONTROLLER.into())
+        }
+        Some(status) => Operation::Pending(format!("{}: {}", status.reason, status.message)),
+        None if data == ApiData::Original => Operation::Done(Outcome::Abandoned(
+            "the restore was cancelled; nothing was changed".into(),
+        )),
+        None => Operation::Pending(
+            "the API has the data of the backup; waiting for the controller to resume its work"
+                .into(),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::from_millis(1_767_225_600_000);
+
+    fn backup(spec: Value, path: &str) -> EtcdBackup {
+        let taken = json!({
+            "node": "cp2",
+            "path": path,
+            "time": "2025-12-31T19:00:00Z",
+            "etcdVersion": "3.6.16",
+            "clusterID": "1",
+            "revision": 4711,
+            "bytes": 1,
+            "dbBytes": 1,
+            "sha256": "0",
+        });
+        let newest = if path.is_empty() { json!([]) } else { json!([taken]) };
+        let mut all = json!({"clusterName": "kube-etcd"});
+        all.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
+        serde_json::from_value(json!({
+            "apiVersion": "etcd.database.coreos.com/v1beta2",
+            "kind": "EtcdBackup",
+            "metadata": {"name": "nightly"},
+            "spec": all,
+            "status": {"newest": newest},
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn the_spec_names_the_location_of_the_latest_or_the_chosen_backup() {
+        let on_nodes = backup(json!({}), "/b/x.db.zst");
+        let in_a_bucket = backup(
+            json!({"storageType": "S3", "s3": {"path": "bucket/some", "awsSecret": "aws"}}),
+            "s3://bucket/some/x.db.zst",
+        );
+        let at_google = backup(
+            json!({"storageType": "GCS", "gcs": {"path": "bucket", "gcpSecret": "g"}}),
+            "gs://bucket/x.db.zst",
+        );
+        let spec_of = |backup: &EtcdBackup, path: Option<&str>, node: Option<&str>| {
+            let (spec, what) = restore_spec("c", Some(backup), path, node, None, NOW)
+                .map_err(|why| why.to_string())?;
+            Ok::<_, String>((serde_json::to_value(&spec).unwrap(), what))
+        };
+        let (spec, what) = spec_of(&on_nodes, None, None).unwrap();
+        assert_eq!(
+            (&spec["backupStorageType"], &spec["node"]["backupName"]),
+            (&json!("Node"), &json!("nightly"))
+        );
+        assert_eq!(what, "the latest backup of nightly (revision 4711, 5h old)");
+        let (spec, what) = spec_of(&on_nodes, Some("/b/y.db.zst"), Some("cp3")).unwrap();
+        assert_eq!(
+            (&spec["node"]["nodeName"], &spec["node"]["path"], what.as_str()),
+            (&json!("cp3"), &json!("/b/y.db.zst"), "/b/y.db.zst")
+        );
+        let (spec, _) = spec_of(&in_a_bucket, None, None).unwrap();
+        assert_eq!(
+            (&spec["backupStorageType"], &spec["s3"]),
+            (
+                &json!("S3"),
+                &json!({
+                    "path": "bucket/some/x.db.zst",
+                    "forcePathStyle": false,
+                    "awsSecret": "aws",
+                })
+            )
+        );
+        let (spec, _) = spec_of(&at_google, Some("gs://bucket/y.db.zst"), None).unwrap();
+        assert_eq!(spec["gcs"], json!({"path": "bucket/y.db.zst", "gcpSecret": "g"}));
+
+        // A file that belongs to no EtcdBackup.
+        let (spec, _) = restore_spec("c", None, Some("/b/y.db.zst"), Some("cp3"), None, NOW)
+            .map_err(|why| why.to_string())
+            .unwrap();
+        assert_eq!(spec.node.unwrap().path, "/b/y.db.zst");
+
+        assert!(
+            spec_of(&backup(json!({}), ""), None, None).unwrap_err().contains("has no backup yet")
+        );
+        assert!(spec_of(&on_nodes, Some("/b/y.db.zst"), None).unwrap_err().starts_with("--path"));
+        assert!(
+            spec_of(&in_a_bucket, Some("s3://bucket/y"), Some("cp3"))
+                .unwrap_err()
+                .starts_with("--node")
+        );
+    }
+
+    #[test]
+    fn it_is_done_once_the_cluster_reports_it_even_if_the_object_is_gone() {
+        let restore = |status: Value| -> EtcdRestore {
+            serde_json::from_value(json!({
+                "apiVersion": "etcd.database.coreos.com/v1beta2",
+                "kind": "EtcdRestore",
+                "metadata": {"name": "r"},
+                "spec": {"etcdCluster": {"name": "c"}, "node": {"backupName": "nightly"}},
+                "status": status,
+            }))
+            .unwrap()
+        };
+        let cluster = |restored: &[&str]| -> EtcdCluster {
+            serde_json::from_value(json!({
+                "apiVersion": "etcd.database.coreos.com/v1beta2",
+                "kind": "EtcdCluster",
+                "metadata": {"name": "c"},
+                "spec": {},
+                "status": {"restored": restored},
+            }))
+            .unwrap()
+        };
+        let failed =
+            restore(json!({"phase": "Failed", "reason": "RestoreFailed", "message": "no room"}));
+        let running = restore(
+            json!({"phase": "Running", "reason": "Restoring", "message": "the data is replaced"}),
+        );
+        assert_eq!(
+            progress("r-1", None, Some(&cluster(&["r-0", "r-1"])), ApiData::Restored),
+            Operation::Done(Outcome::Restored)
+        );
+        assert_eq!(
+            progress("r-1", Some(&failed), Some(&cluster(&[])), ApiData::Original),
+            Operation::Done(Outcome::Abandoned("RestoreFailed: no room".into()))
+        );
+        let pending_text = |restore: Option<&EtcdRestore>| match progress(
+            "r-1",
+            restore,
+            Some(&cluster(&["r-0"])),
+            if restore.is_some() { ApiData::Original } else { ApiData::Restored },
+        ) {
+            Operation::Pending(text) => text,
+            done => panic!("{done:?}"),
+        };
+        assert_eq!(pending_text(Some(&running)), "Restoring: the data is replaced");
+        assert!(
+            pending_text(Some(&restore(json!(null)))).starts_with("waiting for the controller")
+        );
+        assert!(pending_text(None).starts_with("the API has the data of the backup"));
+        let cancelled = progress("r-1", None, Some(&cluster(&["r-0"])), ApiData::Original);
+        assert!(
+            matches!(cancelled, Operation::Done(Outcome::Abandoned(why)) if why.contains("was \
+                cancelled"))
+        );
+    }
+}

@@ -1,0 +1,113 @@
+//! `status`: reads the API objects of a cluster, and prints an overview.
+
+mod lag;
+mod notices;
+mod overview;
+mod screen;
+
+use std::collections::BTreeMap;
+use std::io::{IsTerminal as _, Write as _};
+use std::time::Duration;
+
+use clap::Args;
+use etcd_operator_client::clock;
+use kube::ResourceExt as _;
+use kube::api::ListParams;
+
+use super::error::KubectlError;
+use super::format::print_json;
+use super::lease::{self, Leadership};
+use super::recorders::{self, Agents};
+use super::session::{Session, cluster_selector};
+use super::verdict::Verdict;
+use etcd_operator_command::default_backup;
+use etcd_operator_command::output::{Format, Output, print, printable};
+use etcd_operator_command::pods;
+use overview::Observed;
+
+/// How often `--watch` refreshes.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Args)]
+pub(crate) struct Status {
+    /// Refresh every 2 seconds until interrupted.
+    #[arg(short, long, conflicts_with = "output")]
+    watch: bool,
+    #[command(flatten)]
+    format: Format,
+}
+
+impl Status {
+    pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
+        if self.watch {
+            watch(session).await;
+            return Ok(Verdict::Healthy);
+        }
+        let observed = observe(session).await?;
+        let overview = observed.overview();
+        match self.format.output {
+            Output::Json => print_json(&overview)?,
+            Output::Table => print(&screen::screen(&overview, observed.now)),
+        }
+        Ok(overview.verdict)
+    }
+}
+
+/// Refreshes until stdout is closed. API errors are shown and do not stop the watch.
+async fn watch(session: &Session) {
+    loop {
+        let text = text(session).await.unwrap_or_else(|error| format!("{error}\n"));
+        let clear = if std::io::stdout().is_terminal() { "\x1b[H\x1b[2J" } else { "" };
+        if writeln!(std::io::stdout(), "{clear}{}\n{}", clock::now(), printable(&text)).is_err() {
+            return;
+        }
+        clock::sleep(REFRESH_INTERVAL).await;
+    }
+}
+
+/// The current status as text.
+pub(crate) async fn text(session: &Session) -> Result<String, KubectlError> {
+    let observed = observe(session).await?;
+    Ok(screen::screen(&observed.overview(), observed.now))
+}
+
+async fn observe(session: &Session) -> Result<Observed, KubectlError> {
+    let (client, namespace) = (session.client(), &session.namespace);
+    let cluster = match session.cluster().await {
+        // An installation may be stuck before there is a cluster.
+        Err(error @ KubectlError::NoCluster { .. }) => {
+            let problems = pods::problems(&client, namespace, "").await;
+            if problems.is_empty() {
+                return Err(error);
+            }
+            return Err(KubectlError::WithPodProblems { error: Box::new(error), problems });
+        }
+        found => found?,
+    };
+    let name = cluster.name_any();
+    let (selector, all) = (cluster_selector(&name), ListParams::default());
+    let (members, mut backups, leadership) =
+        tokio::try_join!(session.list(&selector), session.list(&all), lease::leadership(session))?;
+    let lags = match leadership {
+        Leadership::Held => lag::lags(session, &name).await,
+        Leadership::Vacant { .. } => BTreeMap::new(),
+    };
+    let (agents, pod_problems, no_default_backup) = tokio::join!(
+        Agents::list(session),
+        pods::problems(&client, namespace, &name),
+        default_backup::why_missing(&client, &cluster),
+    );
+    let now = clock::now();
+    recorders::verify(&mut backups, &agents, leadership, now);
+    Ok(Observed {
+        cluster,
+        members,
+        backups,
+        leadership,
+        lags,
+        agents,
+        pod_problems,
+        no_default_backup,
+        now,
+    })
+}

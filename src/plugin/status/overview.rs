@@ -1,0 +1,289 @@
+//! Summarizes the API objects of an etcd cluster. It does no IO.
+
+use std::collections::BTreeMap;
+
+use etcd_operator_api::backup::BackupReason;
+use etcd_operator_api::backup::Copy;
+use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole, MemberState, PivotStatus};
+use etcd_operator_api::condition::{Condition, ConditionReason, ConditionType, is_true};
+use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_pki as pki;
+use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quorum_of};
+use kube::ResourceExt as _;
+use serde::Serialize;
+
+use super::notices::{self, Notice};
+use crate::lease::{Leadership, NO_LEADER_ALERT};
+use crate::recorders::{Agent, Agents};
+use crate::verdict::Verdict;
+use etcd_operator_command::mode::Mode;
+
+/// What was read from the API.
+pub(super) struct Observed {
+    pub(super) cluster: EtcdCluster,
+    pub(super) members: Vec<EtcdMember>,
+    pub(super) backups: Vec<EtcdBackup>,
+    pub(super) leadership: Leadership,
+    pub(super) lags: BTreeMap<String, u64>,
+    pub(super) agents: Agents,
+    /// Why pods of the operator are missing or Pending.
+    pub(super) pod_problems: Vec<String>,
+    /// Why the default backup was not created.
+    pub(super) no_default_backup: Option<String>,
+    pub(super) now: Timestamp,
+}
+
+/// An etcd cluster, as `-o json` prints it. Fields may be added, but not renamed.
+#[derive(Clone, Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Overview {
+    pub(super) namespace: String,
+    pub(super) cluster: String,
+    pub(super) verdict: Verdict,
+    /// Why it is unhealthy or progressing; a reason that the runbooks explain. Empty while a step
+    /// is being taken.
+    pub(super) reason: String,
+    /// The explanation, with the next step.
+    pub(super) message: String,
+    /// What the operator is doing about it, if that differs from the message.
+    pub(super) step: String,
+    /// The desired number of members.
+    pub(super) size: i32,
+    /// Voters that are ready.
+    pub(super) ready: i32,
+    /// How many more voters may fail. It is negative without a quorum, and null until the voters
+    /// are known.
+    pub(super) tolerance: Option<i64>,
+    pub(super) version: String,
+    pub(super) target_version: String,
+    /// The pivot, while it is in progress.
+    pub(super) pivot: Option<Pivot>,
+    pub(super) members: Vec<MemberState>,
+    /// How many Raft entries each member is behind, by node. It is empty if the controller could
+    /// not be queried.
+    pub(super) lags: BTreeMap<String, u64>,
+    pub(super) conditions: Vec<Condition>,
+    /// The latest verified backup.
+    pub(super) backup: Option<Backup>,
+    /// The members' certificates, in order of expiry.
+    pub(super) certificates: Vec<Certificate>,
+    /// Other things that need attention, even if etcd is healthy.
+    pub(super) notices: Vec<Notice>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Pivot {
+    pub(super) phase: String,
+    /// RFC 3339.
+    pub(super) since: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Backup {
+    /// The EtcdBackup, or the occasion of one of the operator's own.
+    pub(super) name: String,
+    /// RFC 3339.
+    pub(super) time: String,
+    /// Where it is stored.
+    pub(super) copies: Vec<Copy>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Certificate {
+    pub(super) node: String,
+    /// ca, peer, server, client, apiserver or apiserver-etcd-client.
+    pub(super) usage: &'static str,
+    /// RFC 3339.
+    #[serde(rename = "ends")]
+    pub(super) expires: String,
+}
+
+impl Observed {
+    pub(super) fn overview(&self) -> Overview {
+        let spec = &self.cluster.spec;
+        let status = self.cluster.status.clone().unwrap_or_default();
+        let (verdict, reason, message) = self.verdict(&status);
+        let certificates = self.certificates();
+        let backup = self.newest_backup();
+        let mut notices = notices::conditions(&status, &message);
+        notices.extend(self.pod_problems.iter().cloned().map(notices::pod));
+        let has_no_agent = |member: &&EtcdMember| {
+            member.spec.role == Role::Member
+                && !member.spec.node_gone
+                && self.agents.on(&member.spec.node_name, self.now) == Agent::Down
+        };
+        notices.extend(self.members.iter().filter(has_no_agent).map(notices::no_agent));
+        notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
+        notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
+        notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));
+        notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
+        notices.extend(self.no_default_backup.clone().map(notices::no_default_backup));
+        notices.extend(backup.is_none().then(notices::no_backup));
+        notices.extend(self.own_backups().filter_map(notices::failed_backup));
+        notices.extend(self.own_backups().filter_map(notices::failed_drill));
+        let pivot = status.pivot.filter(is_in_progress);
+        let is_progressing = is_true(&status.conditions, ConditionType::Progressing);
+        Overview {
+            namespace: self.cluster.namespace().unwrap_or_default(),
+            cluster: self.cluster.name_any(),
+            verdict,
+            reason,
+            step: if is_progressing && status.message != message {
+                status.message.clone()
+            } else {
+                String::new()
+            },
+            message,
+            size: spec.size,
+            ready: status.size,
+            tolerance: tolerance(&status.member_states),
+            version: status.current_version,
+            target_version: spec.plain_version().to_owned(),
+            pivot: pivot.map(|pivot| Pivot { phase: pivot.phase, since: pivot.since }),
+            members: status.member_states,
+            lags: self.lags.clone(),
+            conditions: status.conditions,
+            backup,
+            certificates,
+            notices,
+        }
+    }
+
+    /// The verdict, with its reason and message. A status that no controller maintains counts as
+    /// unhealthy.
+    fn verdict(&self, status: &EtcdClusterStatus) -> (Verdict, String, String) {
+        let reported = (status.reason.clone(), status.message.clone());
+        let unhealthy = |(reason, message)| (Verdict::Unhealthy, reason, message);
+        if status.reason == <&str>::from(ConditionReason::WrongNamespace) {
+            return unhealthy(reported);
+        }
+        if let Some(message) =
+            self.leadership.problem(self.now, &self.cluster.namespace().unwrap_or_default())
+        {
+            return unhealthy((NO_LEADER_ALERT.into(), message));
+        }
+        if status.reason.parse::<HoldReason>().is_ok() {
+            return unhealthy(reported);
+        }
+        let condition = |kind: ConditionType| {
+            status.conditions.iter().find(|condition| condition.type_ == <&str>::from(kind))
+        };
+        let degraded = condition(ConditionType::Degraded).filter(|it| it.status != "False");
+        // While the cluster is being created, etcd need not be available yet.
+        let is_running = status.phase() == Some(ClusterPhase::Running);
+        let unavailable =
+            condition(ConditionType::Available).filter(|it| is_running && it.status != "True");
+        if let Some(fault) = degraded.or(unavailable) {
+            return unhealthy((fault.reason.clone(), fault.message.clone()));
+        }
+        if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
+            let message =
+                "the controller has not reconciled the latest change to the EtcdCluster yet"
+                    .to_owned();
+            return (Verdict::Progressing, ConditionReason::NotYet.to_string(), message);
+        }
+        let is_settled = status.message.is_empty()
+            && status.pivot.as_ref().is_some_and(has_finished_with_boot_etcd);
+        match condition(ConditionType::Ready) {
+            Some(ready) if ready.status == "True" || is_settled => {
+                let unrecorded = self.own_backups().find_map(|it| self.without_recorder(it));
+                unrecorded.unwrap_or((Verdict::Healthy, String::new(), String::new()))
+            }
+            Some(_) | None => (Verdict::Progressing, reported.0, reported.1),
+        }
+    }
+
+    /// The verdict if no node that should record this backup runs an agent. A backup's own failures
+    /// are only warnings, but here a part of the operator is down, and nothing else reports that.
+    fn without_recorder(&self, backup: &EtcdBackup) -> Option<(Verdict, String, String)> {
+        let name = backup.name_any();
+        let specs = self.members.iter().map(|member| &member.spec);
+        let recording = specs.filter(|spec| spec.recordings.iter().any(|it| it.name == name));
+        let nodes = Vec::from_iter(recording.map(|spec| spec.node_name.as_str()));
+        let mut verdict = Verdict::Unhealthy;
+        for node in &nodes {
+            match self.agents.on(node, self.now) {
+                Agent::Running | Agent::Unknown(_) => return None,
+                Agent::Starting => verdict = Verdict::Progressing,
+                Agent::Down => {}
+            }
+        }
+        let message = format!(
+            "etcd is healthy, but EtcdBackup {name} is not being recorded, because no agent is \
+             running on {} (kubectl -n {} get pods -o wide -l app.kubernetes.io/component=agent)",
+            nodes.join(" or "),
+            self.cluster.namespace().unwrap_or_default()
+        );
+        (!nodes.is_empty()).then(|| (verdict, BackupReason::AgentSilent.to_string(), message))
+    }
+
+    fn certificates(&self) -> Vec<Certificate> {
+        let members = self.members.iter().filter(|member| member.spec.role == Role::Member);
+        let mut all: Vec<Certificate> = members
+            .flat_map(|member| {
+                pki::expiries(member).into_iter().map(|(usage, expiry)| Certificate {
+                    node: member.spec.node_name.clone(),
+                    usage,
+                    expires: expiry.to_string(),
+                })
+            })
+            .collect();
+        all.sort_by(|a, b| (&a.expires, &a.node, a.usage).cmp(&(&b.expires, &b.node, b.usage)));
+        all
+    }
+
+    fn newest_backup(&self) -> Option<Backup> {
+        let of_backup = |backup: &EtcdBackup| {
+            let status = backup.status.as_ref().filter(|status| !status.newest.is_empty())?;
+            Some(Backup {
+                name: backup.name_any(),
+                time: status.last_success_date.clone()?,
+                copies: status.newest.clone(),
+            })
+        };
+        let time = |backup: &Backup| Timestamp::parse(&backup.time);
+        let of_members = || self.members.iter().flat_map(reported_backups).max_by_key(time);
+        self.own_backups().filter_map(of_backup).max_by_key(time).or_else(of_members)
+    }
+
+    fn own_backups(&self) -> impl Iterator<Item = &EtcdBackup> {
+        self.backups.iter().filter(|backup| backup.spec.cluster_name == self.cluster.name_any())
+    }
+}
+
+/// The backups that the operator takes before its own changes have no EtcdBackup.
+fn reported_backups(member: &EtcdMember) -> impl Iterator<Item = Backup> {
+    member.status.iter().flat_map(|status| &status.backups).filter_map(|report| {
+        let copy = Copy { node: member.spec.node_name.clone(), taken: report.taken.clone()? };
+        Some(Backup {
+            name: report.name.clone(),
+            time: copy.taken.time.clone(),
+            copies: vec![copy],
+        })
+    })
+}
+
+/// The failure tolerance, computed as the planner does, from the last reported member states.
+fn tolerance(members: &[MemberState]) -> Option<i64> {
+    let voters: Vec<&MemberState> =
+        members.iter().filter(|member| member.role != MemberRole::Learner).collect();
+    let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
+    let healthy = voters.iter().filter(|member| member.healthy).count();
+    (!voters.is_empty()).then(|| count(healthy) - count(quorum_of(voters.len())))
+}
+
+/// Whether the pivot has gone as far as the spec asks, with boot etcd still a member.
+fn has_finished_with_boot_etcd(pivot: &PivotStatus) -> bool {
+    matches!(
+        pivot.phase(),
+        Some(PivotPhase::BootKept | PivotPhase::PreflightPassed | PivotPhase::Aborted)
+    )
+}
+
+/// A phase that only a newer release knows counts as in progress.
+fn is_in_progress(pivot: &PivotStatus) -> bool {
+    !pivot.phase.is_empty()
+        && pivot.phase() != Some(PivotPhase::Complete)
+        && !has_finished_with_boot_etcd(pivot)
+}

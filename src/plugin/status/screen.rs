@@ -1,0 +1,140 @@
+//! An overview as text: first the health and the next step, then the details. It does no IO.
+
+use etcd_operator_types::Timestamp;
+
+use super::notices::Notice;
+use super::overview::{Backup, Overview};
+use crate::format::{age, coarse_duration};
+use crate::lease::NO_LEADER_ALERT;
+use crate::members::member_table;
+use crate::verdict::Verdict;
+use etcd_operator_command::links;
+
+/// The whole screen, with a blank line between its sections.
+pub(super) fn screen(overview: &Overview, now: Timestamp) -> String {
+    let table = if overview.members.is_empty() {
+        String::new()
+    } else {
+        member_table(&overview.members, &overview.lags, now)
+    };
+    let parts = [
+        headline(overview),
+        counts(overview, now),
+        table,
+        backup_and_expiry(overview, now),
+        notices(overview),
+    ];
+    parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
+}
+
+fn counts(overview: &Overview, now: Timestamp) -> String {
+    let members = match overview.tolerance {
+        Some(tolerance) => {
+            format!(
+                "{} of {} members ready{}; {}\n",
+                overview.ready,
+                overview.size,
+                versions(overview),
+                tolerance_text(tolerance)
+            )
+        }
+        None => format!("{} members desired; no status reported yet\n", overview.size),
+    };
+    match &overview.pivot {
+        Some(pivot) => {
+            format!("{members}Pivot: {}, for {}\n", pivot.phase, age(&pivot.since, now))
+        }
+        None => members,
+    }
+}
+
+fn backup_and_expiry(overview: &Overview, now: Timestamp) -> String {
+    let backup = overview
+        .backup
+        .as_ref()
+        .map(|backup| format!("Latest backup: {}\n", describe_backup(backup, now)));
+    let first = overview.certificates.first().map(|first| {
+        let left = Timestamp::parse(&first.expires).unwrap_or_default().since(now);
+        format!(
+            "Next certificate expiry: {} ({} certificate of {})\n",
+            coarse_duration(left),
+            first.usage,
+            first.node
+        )
+    });
+    backup.into_iter().chain(first).collect()
+}
+
+fn notices(overview: &Overview) -> String {
+    if overview.notices.is_empty() {
+        return String::new();
+    }
+    let line = |notice: &Notice| {
+        let reason =
+            if notice.reason.is_empty() { String::new() } else { format!(" {}:", notice.reason) };
+        format!("- {}:{reason} {}\n", notice.subject, notice.message)
+    };
+    format!("Warnings:\n{}", overview.notices.iter().map(line).collect::<String>())
+}
+
+fn headline(overview: &Overview) -> String {
+    let name = format!("{}/{}", overview.namespace, overview.cluster);
+    let why = match (overview.reason.as_str(), overview.message.as_str()) {
+        ("", "") => String::new(),
+        ("", message) => format!("  {message}\n"),
+        (reason, "") => format!("  {reason}\n"),
+        (reason, message) => format!("  {reason}: {message}\n"),
+    };
+    let step = if overview.step.is_empty() {
+        String::new()
+    } else {
+        format!("  In progress: {}\n", overview.step)
+    };
+    match overview.verdict {
+        Verdict::Healthy if overview.notices.is_empty() => format!("{name}: Healthy\n"),
+        Verdict::Healthy => format!("{name}: Healthy, with warnings\n"),
+        Verdict::Progressing => format!("{name}: Progressing\n{why}"),
+        Verdict::Unhealthy => {
+            let runbook = if overview.reason == NO_LEADER_ALERT {
+                links::alert(NO_LEADER_ALERT)
+            } else {
+                links::reason(&overview.reason)
+            };
+            format!("{name}: UNHEALTHY\n{why}{step}  See {runbook}\n")
+        }
+    }
+}
+
+fn versions(overview: &Overview) -> String {
+    match (overview.version.as_str(), overview.target_version.as_str()) {
+        ("", _) => String::new(),
+        (version, target) if version == target => format!(", etcd {version}"),
+        (version, target) => format!(", etcd {version} (desired: {target})"),
+    }
+}
+
+fn tolerance_text(tolerance: i64) -> String {
+    match tolerance {
+        ..0 => "NO QUORUM".into(),
+        0 => "tolerates no further failure".into(),
+        1 => "tolerates 1 more failure".into(),
+        more => format!("tolerates {more} more failures"),
+    }
+}
+
+fn describe_backup(backup: &Backup, now: Timestamp) -> String {
+    let revision = backup.copies.iter().map(|copy| copy.taken.revision).max().unwrap_or(0);
+    let location = |copy: &etcd_operator_api::backup::Copy| {
+        if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
+    };
+    let locations: Vec<String> = backup.copies.iter().map(location).collect();
+    format!(
+        "{} ago, by {}, revision {revision}, on {}",
+        age(&backup.time, now),
+        backup.name,
+        locations.join(" and ")
+    )
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,224 @@
+//! Collects the report of this node from its files and from the members. It changes nothing.
+
+use std::net::IpAddr;
+use std::path::Path;
+use std::time::Duration;
+
+use etcd_operator_client::clock;
+use etcd_operator_etcd::db::{Db, DbError};
+use etcd_operator_etcd::wal;
+use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
+use etcd_operator_node::files::read;
+use etcd_operator_node::host::has_address;
+use etcd_operator_node::peers::{self, ExpectedCluster};
+use etcd_operator_node::recover::retired;
+use etcd_operator_node::{identity, order};
+use etcd_operator_types::inspection::{Data, FORMAT, Report};
+use etcd_operator_types::url::strict_address;
+
+use crate::certificates;
+use crate::error::RecoverError;
+use crate::target::Target;
+
+/// How long the members may take to answer.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
+/// The database within a member's data directory.
+pub const DB_FILE: &str = "member/snap/db";
+
+/// Reads this node's files, and asks the members whether they have a quorum.
+pub async fn collect(target: &Target) -> Result<Report, RecoverError> {
+    let paths = target.paths();
+    if !paths.dir.is_dir() && !paths.data.is_dir() {
+        return Err(RecoverError::UnknownCluster { dir: paths.dir, data: paths.data });
+    }
+    let mut report = Report {
+        format: FORMAT,
+        node: target.node_name(),
+        time: clock::now().to_string(),
+        namespace: target.namespace.clone(),
+        cluster: target.cluster.clone(),
+        certificates: certificates::check_all(&paths.pki(), clock::now()),
+        ..Report::default()
+    };
+    let state = read_state(&paths, &mut report);
+    let order = order::load(&paths.order(), &state).order;
+    add_lineage(&mut report, &state, order.as_ref());
+    add_endpoints(&mut report, &state, order.as_ref());
+    // A retired node still has its data of the previous lineage, which counts in a comparison.
+    let owner = order
+        .as_ref()
+        .and_then(|order| identity::newest(order, &state))
+        .or_else(|| identity::of(retired(&state)?));
+    if let Some(owner) = owner {
+        report.cluster_id = owner.cluster.to_string();
+        report.member_id = owner.member.to_string();
+        report.removed = state.removed.contains(&report.member_id);
+        let expected = ExpectedCluster::new(owner.cluster, Some(owner.member), &state);
+        match peers::member_list(&paths.pki(), &report.endpoints, &expected, QUERY_TIMEOUT).await {
+            Ok(list) => report.quorum = Some(list.members.len()),
+            Err(error) => {
+                let hint = missing_address(&report.own_endpoint)
+                    .map(|ip| format!("; {}", RecoverError::MissingAddress(ip)));
+                report.no_quorum = format!("{error}{}", hint.unwrap_or_default());
+            }
+        }
+    } else {
+        report.no_quorum = "this node does not know its etcd cluster ID".into();
+    }
+    let own_name = order.as_ref().map(|order| order.member_name.as_str());
+    report.data = data_dirs(&paths, own_name, state.required_index.as_ref(), &report)?;
+    Ok(report)
+}
+
+/// The member's IP address, if this machine does not have it. etcd cannot listen then, even with
+/// intact data, and a recovered one could not either.
+pub fn missing_address(own_endpoint: &str) -> Option<IpAddr> {
+    strict_address(own_endpoint).map(|own| own.ip()).filter(|ip| !has_address(*ip))
+}
+
+/// Reads the keeper's state and copies its status into the report. An unusable file counts as an
+/// empty state.
+fn read_state(paths: &Paths, report: &mut Report) -> State {
+    match read::<State>(&paths.state()) {
+        Ok(Some(state)) => {
+            report.phase = state.phase.to_string();
+            report.reason.clone_from(&state.reason);
+            report.message.clone_from(&state.message);
+            report.etcd_version = state.etcd_version.clone().unwrap_or_default();
+            return state;
+        }
+        Ok(None) => report.message = "there is no state file".into(),
+        Err(error) => report.message = format!("the state file {error}"),
+    }
+    State::default()
+}
+
+fn add_lineage(report: &mut Report, state: &State, order: Option<&Order>) {
+    let recorded = state.identity.as_ref().map_or(0, |identity| identity.lineage);
+    let own = state.order_lineage.max(recorded).max(order.map_or(0, |order| order.lineage));
+    let retired = retired(state);
+    report.is_retired = retired.is_some();
+    report.lineage = retired.map_or(own, |identity| identity.lineage);
+    report.known_lineage = own.max(state.superseded_by.as_ref().map_or(0, |record| record.lineage));
+}
+
+fn add_endpoints(report: &mut Report, state: &State, order: Option<&Order>) {
+    report.endpoints.clone_from(&state.known_endpoints);
+    if let Some(order) = order {
+        report.endpoints.extend(order.peers.iter().cloned());
+        report.endpoints.push(order.etcd.client_url.clone());
+        report.own_endpoint.clone_from(&order.etcd.client_url);
+        report.endpoints.sort();
+        report.endpoints.dedup();
+    }
+}
+
+/// Inspects all data directories of the cluster. The node's own member comes first.
+fn data_dirs(
+    paths: &Paths,
+    own_name: Option<&str>,
+    required: Option<&RequiredIndex>,
+    report: &Report,
+) -> Result<Vec<Data>, RecoverError> {
+    let mut all = Vec::new();
+    for name in member_names(paths, own_name)? {
+        let mut data = data_dir(paths, &name);
+        data.is_own = own_name == Some(name.as_str());
+        if data.is_own
+            && data.problem.is_empty()
+            && (&data.cluster_id, &data.member_id) != (&report.cluster_id, &report.member_id)
+        {
+            data.problem = format!(
+                "its log belongs to member {} of cluster {}, not to this node's member",
+                data.member_id, data.cluster_id
+            );
+        }
+        if let Some(required) = required
+            && required.member == data.member_id
+            && data.last_index < required.index
+        {
+            data.suspect = format!(
+                "its log reached index {} before, so the disk is an older copy or the log was \
+                 truncated",
+                required.index
+            );
+        }
+        data.name = name;
+        all.push(data);
+    }
+    all.sort_by(|a, b| (!a.is_own, &a.name).cmp(&(!b.is_own, &b.name)));
+    Ok(all)
+}
+
+fn member_names(paths: &Paths, own_name: Option<&str>) -> Result<Vec<String>, RecoverError> {
+    if paths.layout != Layout::PerMember {
+        return Ok(vec![own_name.unwrap_or_default().to_owned()]);
+    }
+    let entries = match std::fs::read_dir(&paths.data) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries.map_err(RecoverError::file(&paths.data))?,
+    };
+    let mut names = Vec::new();
+    for entry in entries {
+        let path = entry.map_err(RecoverError::file(&paths.data))?.path();
+        if path.is_dir() && path != paths.archive() && path != paths.recovery() {
+            names.push(path.file_name().unwrap_or_default().to_string_lossy().into_owned());
+        }
+    }
+    Ok(names)
+}
+
+fn data_dir(paths: &Paths, name: &str) -> Data {
+    let (mut data, dir) = (Data::default(), paths.member(name));
+    match etcd_operator_node::disk::classify(paths, name) {
+        Ok(wal::DataDir::Empty) => data.problem = "it is empty".into(),
+        Ok(wal::DataDir::Damaged(damage)) => data.problem = damage.to_string(),
+        Ok(wal::DataDir::Intact(owner)) => {
+            data.cluster_id = owner.cluster.to_string();
+            data.member_id = owner.member.to_string();
+            if let Err(error) = add_log(&mut data, &dir.join("member/wal")) {
+                data.problem = error.to_string();
+            }
+            add_revision(&mut data, &dir.join(DB_FILE));
+        }
+        Err(error) => data.problem = format!("it cannot be read: {error}"),
+    }
+    data.db_mib = std::fs::metadata(dir.join(DB_FILE)).map_or(0, |db| db.len() >> 20);
+    data
+}
+
+fn add_log(data: &mut Data, wal_dir: &Path) -> Result<(), wal::WalError> {
+    let (position, history) = (wal::position(wal_dir)?, wal::history(wal_dir)?);
+    data.last_term = position.last_term;
+    data.last_index = position.last_index;
+    data.commit = position.commit;
+    data.voters =
+        history.voters.iter().map(|ids| ids.iter().map(ToString::to_string).collect()).collect();
+    if history.damaged {
+        data.suspect = "its log is damaged: unreadable data follows the last valid entry".into();
+    }
+    if position.commit > position.last_index {
+        data.problem = format!(
+            "its log ends at index {}, although index {} was committed",
+            position.last_index, position.commit
+        );
+    }
+    Ok(())
+}
+
+/// A database that cannot be opened is unusable. One whose revision cannot be read is only suspect.
+fn add_revision(data: &mut Data, db_file: &Path) {
+    match Db::open(db_file) {
+        Ok(mut db) => match db.verify_revisions().and_then(|()| db.revision()) {
+            Ok(revision) => data.revision = revision,
+            Err(error @ DbError::MissingRevision { .. }) => {
+                data.problem = format!("its database {error}");
+            }
+            Err(DbError::Busy) => {}
+            Err(error) if data.suspect.is_empty() => data.suspect = format!("its database {error}"),
+            Err(_) => {}
+        },
+        Err(error) if data.problem.is_empty() => data.problem = format!("its database {error}"),
+        Err(_) => {}
+    }
+}

@@ -1,0 +1,201 @@
+//! The errors of `recover`. All of them exit with code 1.
+
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use etcd_operator_agent::WrongBackup;
+use etcd_operator_backup::UnpackError;
+use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::disk::ArchiveError;
+use etcd_operator_node::files::ReadError;
+use etcd_operator_node::recover::BackupVersionError;
+use etcd_operator_pki::PkiError;
+
+use crate::secret::SecretError;
+use etcd_operator_command::links::{ADDRESSES_CHANGED, ALL_MACHINES_LOST, DAMAGED_DATA};
+
+/// Why a node cannot be inspected or recovered, or why a recovery did not complete.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum RecoverError {
+    // Files and reports.
+    #[error("{path}: {source}")]
+    File { path: PathBuf, source: io::Error },
+    #[error("{path} {source}")]
+    UnusableFile { path: PathBuf, source: ReadError },
+    #[error("{0} does not exist")]
+    MissingState(PathBuf),
+    #[error("{0} cannot be read")]
+    UnreadableState(PathBuf),
+    #[error(
+        "neither {dir} nor {data} exists on this node; check --cluster, --namespace, \
+         --operator-root and --data-root"
+    )]
+    UnknownCluster { dir: PathBuf, data: PathBuf },
+    #[error("{path}: not a report from `recover inspect -o json`: {source}")]
+    NotAReport { path: PathBuf, source: serde_json::Error },
+    #[error(
+        "{path}: the report has format {format}, but this program reads up to {newest}; use the \
+         newest program on all nodes"
+    )]
+    NewerReport { path: PathBuf, format: u32, newest: u32 },
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+
+    #[error(transparent)]
+    Snapshot(Box<dyn std::error::Error + Send + Sync>),
+    #[error(transparent)]
+    Salvage(#[from] etcd_operator_salvage::Error),
+    #[error(
+        "the result is partial, and nothing was changed. Try another node or a backup, or run this \
+         again with --accept-partial. In that case stop kube-controller-manager first, because it \
+         deletes the objects whose owner is lost; see {DAMAGED_DATA}"
+    )]
+    Partial,
+
+    // Preconditions.
+    #[error(
+        "this machine does not have the address {0} that its member listens on. Add it as a second \
+         address and check for quorum again (see {ADDRESSES_CHANGED})"
+    )]
+    MissingAddress(IpAddr),
+    #[error("{0}")]
+    HasQuorum(String),
+    #[error("cannot determine whether there is quorum: {0}")]
+    InvalidCertificates(String),
+    #[error(
+        "this node never had a member, so it knows neither the cluster nor its own URLs: {0}. Run \
+         this on a node that had a member. If none is left, see {ALL_MACHINES_LOST}"
+    )]
+    NeverHadMember(String),
+    #[error(
+        "a member of this cluster is running at {0}; run `recover retire` on that node, or power \
+         it off"
+    )]
+    MemberRunning(String),
+    #[error(
+        "{endpoint} belongs to another cluster ({cluster}). If this cluster was already recovered \
+         there, run only `recover retire` on this node"
+    )]
+    OtherClusterRunning { endpoint: String, cluster: String },
+    #[error("the members at {} are not accounted for; make sure that they have no quorum \
+        without this node, then power them off or run `recover retire` there, and list each with \
+        --gone", .0.join(", "))]
+    UnlistedMembers(Vec<String>),
+    #[error(
+        "this node's log has {voters} voting members, but only {listed} others are listed. List \
+         each with --gone, including those this node does not know; list a boot etcd that ran on \
+         this node with its port"
+    )]
+    TooFewListed { voters: usize, listed: usize },
+    #[error(
+        "{dir}: {free_mib} MiB are free, but the recovery needs {needed_mib} MiB; move the archive \
+         there to another disk, and delete no data or backup before the cluster is back"
+    )]
+    NoSpace { dir: PathBuf, free_mib: u64, needed_mib: u64 },
+    #[error("a recovery is already in progress on this node ({0}); see `recover status`")]
+    InProgress(String),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    Etcd(#[from] EtcdError),
+
+    // The source of the data.
+    #[error(
+        "this node has no data to recover from: {0}. Recover on a node that has, or if none has, \
+         from a backup with `recover from-snapshot`"
+    )]
+    NoData(String),
+    #[error("cannot recover from this node: {0}")]
+    NotSurvivor(String),
+    #[error(
+        "acknowledged writes may be missing on this node; pass the other nodes' reports with \
+         --report, or accept the loss with --may-lose-writes"
+    )]
+    MayLoseWrites,
+    #[error("{0}; get a new presigned URL, or copy the backup to this node")]
+    Download(#[source] etcd_operator_backup::Error),
+    #[error(transparent)]
+    History(etcd_operator_backup::Error),
+    #[error(transparent)]
+    Unpack(#[from] UnpackError),
+    #[error(transparent)]
+    BackupVersion(#[from] BackupVersionError),
+    #[error("{0}. Use another backup, or rebuild the control plane from it: {ALL_MACHINES_LOST}")]
+    WrongBackup(#[from] WrongBackup),
+
+    // The keeper's work.
+    #[error("the keeper on this node did not pick up the request within {}s, so it was \
+        withdrawn{note}. Check that this cluster's etcd pod is running (crictl ps), and start the \
+        kubelet if it is not. A node whose member was removed has no such pod; use another node. A \
+        keeper also cannot recover if its disk is not mounted or its version is too \
+        old", .timeout.as_secs())]
+    NotPickedUp { timeout: Duration, note: String },
+    #[error("the keeper has just started the recovery; see `recover status`")]
+    PickedUpLate,
+    #[error("nothing was changed; the old data is still in place")]
+    Failed,
+    #[error(
+        "the new data is in place, but etcd is not serving after {minutes} min. Check its log \
+         (crictl logs), and do not start any other node until `recover status` shows that it is \
+         serving"
+    )]
+    NotServing { minutes: u64 },
+    #[error(
+        "an etcd of another cluster ({cluster}) is running at {endpoint}, and API servers that \
+         list both nodes use both. Power off one of the two immediately. Save its data, which \
+         may have writes that the other lacks, and reinstall it before it returns"
+    )]
+    RecoveredTwice { endpoint: String, cluster: String },
+    #[error("no recovery is in progress on this node. The last one: {0}")]
+    NotInProgress(String),
+    #[error("no recovery has been requested on this node")]
+    NeverRequested,
+
+    // Certificate renewal.
+    #[error(
+        "there is no member on this node, and no relay: {0} has no order file. The controller \
+         renews the certificates of such a node once the API is back"
+    )]
+    NothingToRenew(PathBuf),
+    #[error(
+        "{given} is not the CA that this node's member trusts ({trusted}), so certificates signed \
+         by it would be rejected. Use the CA that signed the current ones"
+    )]
+    UntrustedCa { given: PathBuf, trusted: PathBuf },
+    #[error(
+        "the CA's own certificate {0} according to this node's clock. If the clock is correct, \
+         create a new one with the same key and subject, and pass it with --ca-cert"
+    )]
+    InvalidCa(String),
+    #[error("this node has a relay and no etcd data; pass the CA's key with --ca-key")]
+    RelayOnly,
+    #[error("this node's certificates are kubeadm's; run `kubeadm certs renew all`")]
+    KubeadmCertificates,
+    #[error(
+        "kubeadm's own pod runs this node's member; stop it by moving etcd.yaml out of the static \
+         pod directory, and recover on a node that is adopted, or with etcd's own tools"
+    )]
+    NotAdopted,
+    #[error("{db}: {source}. Pass the CA's key with --ca-key; the cluster's installer has it")]
+    CaSecret { db: PathBuf, source: SecretError },
+    #[error(
+        "Secret {0} has no tls.key. Pass the CA's key with --ca-key; the cluster's installer has it"
+    )]
+    NoCaKey(String),
+    #[error("{path}: {source}")]
+    UnusableKey { path: PathBuf, source: rcgen::Error },
+    #[error("{path}: {source}; run this again")]
+    WriteCertificate { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Pki(#[from] PkiError),
+}
+
+impl RecoverError {
+    /// For `map_err`: attaches the path to an IO error.
+    pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { path: path.to_owned(), source }
+    }
+}
