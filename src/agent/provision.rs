@@ -25,6 +25,8 @@ pub(crate) struct Inputs {
     pub(crate) quorum: Option<QuorumCheck>,
     /// The status of the node's relay, if it responds.
     pub(crate) relay: Option<Status>,
+    /// Whether the seat was released just now, so that a new member may still use its pod.
+    pub(crate) keeps_pod: bool,
 }
 
 /// What the steps of a reconcile have found so far.
@@ -57,7 +59,10 @@ pub(crate) fn from_spec(context: &MemberContext, inputs: &Inputs, report: &mut R
     let has_certificates = sync_pki(context, &context.paths().pki(), KeySet::Member, report);
     if spec.role == Role::Candidate {
         if let Some(seat) = &spec.seat {
-            report.record(seat::release(args, &context.member, seat));
+            report.record(match inputs.keeps_pod {
+                true => seat::stop(args, &context.member, seat).map(drop),
+                false => seat::release(args, &context.member, seat),
+            });
         }
     } else {
         let located = disk::choose_data_dir(args, &context.paths());

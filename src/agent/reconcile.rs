@@ -41,6 +41,10 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The interval while clients are counted or boot etcd is drained.
 const FAST_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long the pod outlives its seat. A replacement on this node gets its seat within that time, and
+/// the kubelet would take seconds to stop the pod and start it again.
+const POD_KEPT_FOR: Duration = Duration::from_secs(5);
+
 /// Reconciles one EtcdMember, and holds the state between its reconciles.
 pub(crate) struct Reconciler {
     agent: Arc<Agent>,
@@ -50,6 +54,8 @@ pub(crate) struct Reconciler {
     nonce: Option<(String, i64)>,
     /// The result of the last reconcile of a valid spec.
     last_status: Arc<EtcdMemberStatus>,
+    /// When the spec last had a member.
+    seated_at: Option<clock::Instant>,
     api_servers: ApiServerTracker,
     monitor: Monitor,
     tasks: Tasks,
@@ -65,6 +71,7 @@ impl Reconciler {
             agent,
             changed: Arc::new(Notify::new()),
             nonce: None,
+            seated_at: None,
             last_status: Arc::default(),
             api_servers: ApiServerTracker::default(),
             monitor: Monitor::default(),
@@ -108,6 +115,9 @@ impl Reconciler {
             last_status: Arc::clone(&self.last_status),
             changed: Arc::clone(&self.changed),
         };
+        if member.spec.role == Role::Member {
+            self.seated_at = Some(clock::instant());
+        }
         let scan = if self.api_servers.is_scan_due() { Scan::Full } else { Scan::Quick };
         let mut report = self.sync_files(&context, Mode::of(&member.spec), scan).await;
 
@@ -136,7 +146,8 @@ impl Reconciler {
     async fn sync_files(&self, context: &MemberContext, mode: Mode, scan: Scan) -> Report {
         let relay = relay::fetch_status(context, mode.loopback).await;
         let quorum = seat::check_quorum(context).await;
-        let inputs = Inputs { priority: mode.priority, quorum, relay };
+        let keeps_pod = self.seated_at.is_some_and(|at| at.elapsed() < POD_KEPT_FOR);
+        let inputs = Inputs { priority: mode.priority, quorum, relay, keeps_pod };
         let (context, tasks) = (context.clone(), self.tasks.clone());
         let span = tracing::Span::current();
         // A disk can stall for seconds, which must not block timers and connections.

@@ -72,8 +72,7 @@ impl Admission<'_> {
         match step {
             // etcd checks only the connections between voters.
             Step::AddLearner { .. } => self.voters == 1 || all_for(STRICT_CHECK),
-            // etcd wants the others to be a quorum of those that stay, so from five voters on the newest
-            // need not count. The one that leaves stands for the member that is asked.
+            // This is etcd's own rule, by which the newest of four or more voters need not count.
             Step::RemoveMember { member, .. } if responds(member) => {
                 let settled = self.connected.iter().filter(|(_, time)| *time >= CONNECTED);
                 let has_no_learner = self.connected.len() <= self.voters;

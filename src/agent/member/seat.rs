@@ -130,10 +130,9 @@ pub(crate) fn owner(seat: &Seat) -> Option<Owner> {
 pub(crate) fn release(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> Result<(), Problem> {
     let (cluster, lineage) = (&member.spec.cluster_name, member.spec.lineage);
     let paths = args.paths(cluster);
-    if !paths.order().exists() {
+    if !stop(args, member, seat)? {
         return Ok(());
     }
-    order::write(&paths, lineage, seat)?;
     let state: Option<State> = files::read_json(&paths.state())?;
     // Without a state file, neither a keeper nor etcd has ever run here.
     let is_done = state.is_none_or(|state| {
@@ -145,6 +144,16 @@ pub(crate) fn release(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> Res
             member");
     }
     Ok(())
+}
+
+/// Passes on the order of a released seat, and leaves the pod. Returns whether the node had an order.
+pub(crate) fn stop(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> Result<bool, Problem> {
+    let paths = args.paths(&member.spec.cluster_name);
+    let has_order = paths.order().exists();
+    if has_order {
+        order::write(&paths, member.spec.lineage, seat)?;
+    }
+    Ok(has_order)
 }
 
 /// Whether the keeper has archived all that it will. It archives only data that it knows to belong

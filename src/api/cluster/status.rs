@@ -1,11 +1,11 @@
 //! The status of an EtcdCluster.
 
-use etcd_operator_types::{ClusterPhase, DefaultBackupPhase, PivotPhase};
+use etcd_operator_types::{ClusterPhase, DefaultBackupPhase, PivotPhase, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::kubeadm::AdoptionStatus;
-use crate::condition::Condition;
+use crate::condition::{Condition, ConditionType, is_true};
 use crate::restore::Restore;
 
 /// Observed state of the etcd cluster.
@@ -109,6 +109,20 @@ impl EtcdClusterStatus {
     #[must_use]
     pub fn default_backup(&self) -> Option<DefaultBackupPhase> {
         Some(self.default_backup.as_ref()?.parse().unwrap_or(DefaultBackupPhase::Created))
+    }
+
+    /// Whether the operator is at work on a cluster that was ready until two minutes ago or later. What
+    /// follows the members waits for that, so that it changes once and takes no time from the work.
+    #[must_use]
+    pub fn is_changing(&self, now: Timestamp) -> bool {
+        let is_recent = |it: &Condition| {
+            let since = Timestamp::parse(&it.last_transition_time).filter(|since| *since <= now);
+            it.type_ == <&str>::from(ConditionType::Ready)
+                && it.status != "True"
+                && since.is_some_and(|since| now.since(since).as_secs() < 120)
+        };
+        is_true(&self.conditions, ConditionType::Progressing)
+            && self.conditions.iter().any(is_recent)
     }
 
     /// Whether the pivot's preflight checks have passed.

@@ -100,13 +100,16 @@ async fn on_nodes(
         (state.role == MemberRole::Voter).then(|| Voter {
             node: member.node(),
             is_recording: member.spec.recordings.iter().any(|it| it.name == request.name),
+            has_copy: observe::recording(member, &request.name).is_some(),
             unhealthy_for: (!state.healthy).then(|| now.since(since)),
             is_leader: state.leader,
         })
     };
     let states = cluster.status.iter().flat_map(|status| &status.member_states);
     let voters = Vec::from_iter(states.filter_map(voter));
-    let chosen = plan::recorders(&voters, observe::copies(backup));
+    let is_changing = cluster.status.as_ref().is_some_and(|status| status.is_changing(now));
+    let change = if is_changing { plan::Members::Changing } else { plan::Members::Steady };
+    let chosen = plan::recorders(&voters, observe::copies(backup), change);
     let is_chosen = |member: &&EtcdMember| {
         let has_request = member.spec.recordings.iter().any(|it| it.name == request.name);
         // A status without voters says nothing about the nodes.

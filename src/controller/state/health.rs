@@ -3,13 +3,15 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use etcd_operator_plan::Absences;
+use etcd_operator_plan::{Absences, CAUGHT_UP_ENTRIES};
 use etcd_operator_types::{MemberId, NodeName, Timestamp};
 
 use super::Reading;
 
 /// The two samples of a lag are at least this far apart.
 const SAMPLE_GAP: Duration = Duration::from_millis(100);
+/// etcd's election timeout. A member that is at most this far behind holds up no write for longer.
+const RECENT: Duration = Duration::from_secs(1);
 /// How long a new learner may wait for its first proposal: etcd's default timeout, and a second for
 /// the retry.
 const FIRST_PROPOSAL: Duration = Duration::from_secs(8);
@@ -29,7 +31,10 @@ pub(crate) struct Health {
 #[derive(Clone, Copy)]
 pub(crate) struct Lag {
     pub(crate) entries: u64,
-    pub(crate) previous: Option<u64>,
+    /// The same for the planner, in this sample and the one before. On a busy cluster a member is always
+    /// many entries behind, so it also counts as caught up if it has all that was committed just before.
+    pub(crate) effective: (u64, Option<u64>),
+    commit: u64,
     at: Timestamp,
 }
 
@@ -52,15 +57,25 @@ impl Health {
             if now.since(*self.responding_since.entry(id).or_insert(now)) >= settle {
                 self.unsettled_since.remove(&id);
             }
-            self.note_lag(id, commit.saturating_sub(status.applied_index), now);
+            self.note_lag(id, commit, status.applied_index, now);
         }
     }
 
-    fn note_lag(&mut self, id: MemberId, entries: u64, now: Timestamp) {
-        let lag = match self.lags.get(&id) {
+    fn note_lag(&mut self, id: MemberId, commit: u64, applied: u64, now: Timestamp) {
+        let (last, entries) = (self.lags.get(&id), commit.saturating_sub(applied));
+        let keeps_up = last.is_some_and(|it| now.since(it.at) <= RECENT && applied >= it.commit);
+        let effective = if keeps_up { entries.min(CAUGHT_UP_ENTRIES) } else { entries };
+        let lag = match last {
             // The sample keeps its time, so that the gap is reached however fast reconciles follow.
-            Some(last) if now.since(last.at) < SAMPLE_GAP => Lag { entries, ..*last },
-            last => Lag { entries, previous: last.map(|last| last.entries), at: now },
+            Some(last) if now.since(last.at) < SAMPLE_GAP => {
+                Lag { entries, effective: (effective, last.effective.1), ..*last }
+            }
+            _ => Lag {
+                entries,
+                effective: (effective, last.map(|it| it.effective.0)),
+                commit,
+                at: now,
+            },
         };
         self.lags.insert(id, lag);
     }
@@ -95,5 +110,23 @@ impl Health {
     pub(crate) fn is_starting(&self, id: MemberId, now: Timestamp) -> bool {
         let is_recent = |named: &Timestamp| now.since(*named) < FIRST_PROPOSAL;
         !self.responding_since.contains_key(&id) && self.named_at.get(&id).is_none_or(is_recent)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_caught_up_if_it_has_what_was_committed_within_the_last_second() {
+        for (millis, applied, expected) in
+            [(500, 1000, CAUGHT_UP_ENTRIES), (500, 999, 501), (1001, 1000, 500), (1001, 1490, 10)]
+        {
+            let (mut health, id) = (Health::default(), MemberId(1));
+            health.note_lag(id, 1000, 700, Timestamp::EPOCH);
+            health.note_lag(id, 1500, applied, Timestamp::EPOCH + Duration::from_millis(millis));
+            let lag = health.lag(id).map(|lag| (lag.entries, lag.effective));
+            assert_eq!(lag, Some((1500 - applied, (expected, Some(300)))), "{millis} {applied}");
+        }
     }
 }

@@ -32,6 +32,23 @@ fn a_change_of_members_waits_for_the_strict_check_of_etcd() {
 }
 
 #[test]
+fn a_removal_waits_for_the_newest_voters_only_if_etcd_needs_them() {
+    let remove = Step::RemoveMember { node: name(1), member: id(1), cause: RemovalCause::ScaleIn };
+    for (voters, new, verdict) in [
+        (3, 1, Verdict::Postpone),
+        (4, 1, Verdict::Take),
+        (4, 2, Verdict::Postpone),
+        (5, 1, Verdict::Take),
+        (5, 2, Verdict::Postpone),
+    ] {
+        let connected =
+            (1..=voters).map(|n| (id(n), secs(if n <= new { 1 } else { 60 }))).collect();
+        let admission = Admission { voters: voters as usize, connected, ..connected_for(ms(0)) };
+        assert_eq!(admission.decide(&remove), verdict, "{new} of {voters}");
+    }
+}
+
+#[test]
 fn a_step_yields_to_another_controller_unless_it_is_postponed() {
     let decide = |time| {
         Admission { has_foreign_intent: true, ..connected_for(time) }

@@ -14,19 +14,35 @@ pub struct Voter {
     pub node: NodeName,
     /// Whether it records already.
     pub is_recording: bool,
+    /// Whether it has a copy from an earlier time, which it may be able to continue.
+    pub has_copy: bool,
     /// For how long its member has been unhealthy, if it is.
     pub unhealthy_for: Option<Duration>,
     /// Whether its member is the leader.
     pub is_leader: bool,
 }
 
+/// Whether the operator is changing the cluster's members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Members {
+    /// It is not, or has been for long.
+    Steady,
+    /// It has just begun to.
+    Changing,
+}
+
 /// The nodes that should record. Those that do stay, unless they are lost and there is another.
+///
+/// A new copy starts with a snapshot, which would slow down that of a joining member. So none starts
+/// beside another one while the members change.
 #[must_use]
-pub fn recorders(voters: &[Voter], copies: usize) -> Vec<NodeName> {
+pub fn recorders(voters: &[Voter], copies: usize, members: Members) -> Vec<NodeName> {
+    let is_recorded = voters.iter().any(|it| it.is_recording && it.unhealthy_for.is_none());
     let rank = |voter: &Voter| match (voter.is_recording, voter.unhealthy_for) {
         (true, time) if time.is_none_or(|time| time < LOST_AFTER) => Some(0),
-        (false, None) => Some(1),
-        (true, _) => Some(2),
+        (false, None) if members == Members::Changing && is_recorded => None,
+        (false, None) => Some(if voter.has_copy { 1 } else { 2 }),
+        (true, _) => Some(3),
         (false, Some(_)) => None,
     };
     let ranked = voters.iter().filter_map(|it| Some((rank(it)?, it.is_leader, &it.node)));
@@ -64,10 +80,12 @@ mod tests {
         let voter = |(number, &(is_recording, seconds)): (u8, &(bool, Option<u64>))| Voter {
             node: NodeName(format!("cp{number}")),
             is_recording,
+            has_copy: false,
             unhealthy_for: seconds.map(Duration::from_secs),
             is_leader: number == 1,
         };
-        let mut nodes = recorders(&Vec::from_iter((1..).zip(voters).map(voter)), 2);
+        let mut nodes =
+            recorders(&Vec::from_iter((1..).zip(voters).map(voter)), 2, Members::Steady);
         nodes.sort();
         Vec::from_iter(nodes.into_iter().map(|node| node.0)).join(" ")
     }
@@ -84,6 +102,22 @@ mod tests {
         assert!(!has_expired(&[(120, 599)], false), "it has only just started");
         assert!(!has_expired(&[(99, 700)], true), "it has that revision itself");
         assert!(!has_expired(&[], true));
+    }
+
+    #[test]
+    fn a_replaced_member_continues_its_copy_and_no_other_starts_meanwhile() {
+        let voter = |node: &str, is_recording, has_copy| Voter {
+            node: node.into(),
+            is_recording,
+            has_copy,
+            unhealthy_for: None,
+            is_leader: false,
+        };
+        let all =
+            [voter("cp1", false, false), voter("cp2", true, false), voter("cp3", false, true)];
+        assert_eq!(recorders(&all[..2], 2, Members::Changing), ["cp2".into()]);
+        assert_eq!(recorders(&all[..1], 2, Members::Changing), ["cp1".into()], "one must record");
+        assert_eq!(recorders(&all, 2, Members::Steady), ["cp2".into(), "cp3".into()]);
     }
 
     #[test]

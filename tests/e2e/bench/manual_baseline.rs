@@ -2,13 +2,17 @@
 //! and replacing wiped disks of 1 GB. `TIMELINE=1` runs only the operator, and prints its logs.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant, UNIX_EPOCH};
+use std::time::{Duration, UNIX_EPOCH};
 
 use crate::support::Fixture;
+use crate::support::backups::until_nodes_record;
 use crate::support::load::Load;
+use crate::support::objects::NAMESPACE;
 use crate::support::seed_data;
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_witness::{Invariant, Verdict};
+use jiff::Timestamp;
+use serde_json::json;
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// Writes per second through the API. At 50 of the 1,000, two cores cannot keep up with five
@@ -42,17 +46,57 @@ impl Actor {
     }
 
     fn pivot(self, fixture: &Fixture, size: u32) {
+        if wants_timeline() {
+            fixture.set("RUST_LOG", "info,etcd_operator_controller::cluster=debug");
+        }
         match self {
             Actor::Manual => fixture.by_hand(size, &CAREFUL),
             Actor::Operator => fixture.pivot(size),
         }
     }
 
-    fn scale(self, fixture: &Fixture, size: usize) {
+    /// Returns how long it has taken.
+    fn scale(self, fixture: &Fixture, size: usize) -> Duration {
+        let started = Timestamp::now();
         match self {
             Actor::Manual => fixture.run_by_hand(&["scale", &size.to_string()], &CAREFUL),
             Actor::Operator => fixture.scale(size, LIMIT),
         }
+        self.done_since(fixture, started)
+    }
+
+    /// The operator is done when it reports Ready, which this test notices up to seconds later.
+    fn done_since(self, fixture: &Fixture, started: Timestamp) -> Duration {
+        let done = match self {
+            Actor::Manual => Timestamp::now(),
+            Actor::Operator => {
+                let conditions = fixture.cluster()["status"]["conditions"].take();
+                let ready = conditions.as_array().unwrap().iter().find(|it| it["type"] == "Ready");
+                ready.unwrap()["lastTransitionTime"].as_str().unwrap().parse().unwrap()
+            }
+        };
+        done.duration_since(started).try_into().expect("Ready has changed")
+    }
+
+    /// Writes the database of a cluster that has had it for long, so that its backup is at rest.
+    fn fill(self, fixture: &Fixture, megabytes: usize) {
+        let suspend = |is_suspended: bool| {
+            let patch = json!({"spec": {"suspend": is_suspended}}).to_string();
+            let args =
+                ["patch", "etcdbackup/default", "-n", NAMESPACE, "--type=merge", "-p", &patch];
+            fixture.until("the backup is patched", LIMIT, || {
+                self == Actor::Manual || fixture.bed.kubectl(&args).is_ok()
+            });
+        };
+        suspend(true);
+        let first = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
+        seed_data::fill(fixture, &first, megabytes);
+        // The API server compacts within ten minutes. Without that, a survivor would read all the
+        // seed data as history for a watch (docs/design/etcd-behaviour.md).
+        let revision = fixture.endpoint_status(&first)["header"]["revision"].to_string();
+        let compact = ["compaction", "--physical", "--command-timeout=5m", &revision];
+        fixture.bed.etcdctl(&first, &compact).unwrap();
+        suspend(false);
     }
 
     /// The folder of a member's data on a node's disk.
@@ -77,7 +121,7 @@ fn wants_timeline() -> bool {
 /// Runs `act` under `rate` API writes per second. Failed writes are counted for the comparison and
 /// do not fail the run.
 fn measured(fixture: &Fixture, rate: u32, act: impl FnOnce()) -> Verdict {
-    let started = jiff::Timestamp::now();
+    let started = Timestamp::now();
     let verdict = fixture.under_witness(
         None,
         |options| {
@@ -128,13 +172,9 @@ fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
         );
         let verdict = measured(&fixture, API_RATE, || {
             for size in [3, 5, 3, 1] {
-                let started = Instant::now();
-                actor.scale(&fixture, size);
-                println!(
-                    "== {actor:?}: {size} members after {:.1} s",
-                    started.elapsed().as_secs_f32()
-                );
-                took += started.elapsed();
+                let time = actor.scale(&fixture, size);
+                println!("== {actor:?}: {size} members after {:.1} s", time.as_secs_f32());
+                took += time;
             }
         });
         assert_eq!(fixture.members(), ["cp1-1"]);
@@ -158,15 +198,7 @@ fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
     let timings = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(3);
         actor.pivot(&fixture, 3);
-        let first = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-        seed_data::fill(&fixture, &first, 1_000);
-        // The API server compacts within ten minutes. Without that, a survivor would read all the
-        // seed data as history for a watch (docs/design/etcd-behaviour.md).
-        let revision = fixture.endpoint_status(&first)["header"]["revision"].to_string();
-        fixture
-            .bed
-            .etcdctl(&first, &["compaction", "--physical", "--command-timeout=5m", &revision])
-            .unwrap();
+        actor.fill(&fixture, 1_000);
         let leader = fixture.leader();
         let follower =
             ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
@@ -197,6 +229,9 @@ fn replace_wiped_disk<'a>(
     node: &str,
     role: &'a str,
 ) -> (&'a str, f64, f64) {
+    if actor == Actor::Operator {
+        until_nodes_record(fixture, 2);
+    }
     let before = fixture.members();
     let mut took = Duration::ZERO;
     let replace = || {
@@ -206,7 +241,7 @@ fn replace_wiped_disk<'a>(
         std::fs::rename(actor.data(fixture, node), fixture.bed.layout.disk(&victim, "lost"))
             .unwrap();
         faults::signal(&victim, Process::Etcd, Signal::Kill).unwrap();
-        let wiped = Instant::now();
+        let wiped = Timestamp::now();
         match actor {
             // The replacement starts at once, sooner than any administrator could.
             Actor::Manual => fixture.run_by_hand(&["replace", node], &CAREFUL),
@@ -217,7 +252,7 @@ fn replace_wiped_disk<'a>(
                 fixture.wait_for("Ready", LIMIT);
             }
         }
-        took = wiped.elapsed();
+        took = actor.done_since(fixture, wiped);
     };
     let verdict = measured(fixture, 50, || seed_data::with_flushing(fixture, replace));
     assert_eq!(fixture.members().len(), 3);

@@ -149,7 +149,7 @@ pub(super) fn members(view: &View, health: &Health) -> Etcd {
 }
 
 fn listed(member: &Listed, health: &Health, slow: &[MemberId]) -> ListedMember {
-    let lag = health.lag(member.id).map_or((u64::MAX, None), |lag| (lag.entries, lag.previous));
+    let lag = health.lag(member.id).map_or((u64::MAX, None), |lag| lag.effective);
     ListedMember {
         id: member.id,
         name: member.name.clone(),

@@ -43,11 +43,20 @@ pub(super) async fn apply(
         return remove(context, view, published, reported).await;
     }
     let voters = view.seats().into_iter().filter(|member| view.is_voter(member));
-    let nodes = voters
+    let nodes: Placement = voters
         .filter_map(|member| {
             Some((member.spec.node_name.clone(), member.spec.seat.as_ref()?.probe_port.into()))
         })
         .collect();
+    // A new set of nodes replaces every guard. Meanwhile the larger set allows no more evictions, because
+    // the guard of a removed member is not ready.
+    let is_covered = |last: &Applied<Guards>| {
+        let last = &last.value.nodes;
+        nodes.len() < last.len() && nodes.keys().all(|node| last.contains_key(node))
+    };
+    if view.status.is_changing(view.now) && published.guards.as_ref().is_some_and(is_covered) {
+        return;
+    }
     place(context, view, published, reported, nodes).await;
 }
 
