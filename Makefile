@@ -24,7 +24,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts small-disk bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
+.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -109,6 +109,12 @@ salvage-cuts: build ## Salvages seeded power cuts on three versions of etcd, bes
 small-disk: packages ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
 	@tests/suites.sh small-disk
 
+test-arm64: packages ## Builds the packages for arm64, and runs that binary's tests of the formats, the relay and doctor under qemu-user
+	@tests/arm64.sh
+
+check-macos: packages ## Compiles the kubectl plugin for macOS, without linking it
+	@tests/macos.sh
+
 bench: export BED_OPERATOR_BIN ?= $(RELEASE_BIN)
 bench: build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, undelete, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
@@ -146,7 +152,7 @@ crds: claim-target ## Generates crds/ from the Rust types
 docs: crds ## Generates the reference pages of docs/reference
 	@UPDATE_DOCS=1 cargo test --locked -q --workspace --test integration docs::reference -- --include-ignored
 
-dist: claim-target ## Builds the release files in target/dist; IMAGE=, DIST_URL=, DIST_DIR=, DIST_BINARY=
+dist: claim-target ## Builds the release files in target/dist; IMAGE=, ARCHS=, DIST_URL=, DIST_DIR=, DIST_BINARY=
 	@deploy/dist.sh
 
 dist-tag: claim-target ## The same, with the names under which a tag is published; TAG=, REPOSITORY=OWNER/NAME

@@ -4,7 +4,8 @@
 #   IMAGE=HOST/NAME:TAG   name of the image, in its archive and in the chart (default: localhost/etcd-operator:v<version>)
 #   DIST_URL=URL          where you will publish the files, for the krew manifest (default: none, the bare file name)
 #   DIST_DIR=DIR          where to write them (default: target/dist)
-#   DIST_BINARY=FILE      package this static binary instead of building one
+#   ARCHS="amd64 arm64"   the architectures (default: that of this machine); another one needs its gcc and its target of Rust
+#   DIST_BINARY=FILE      package this static binary instead of building one; separate those of several architectures with ":"
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
@@ -21,38 +22,63 @@ image=${IMAGE:-localhost/etcd-operator:v$version}
 out=$(realpath -m "${DIST_DIR:-$root/target/dist}")
 helm=$("$root/tests/tools.sh" helm)/helm
 
+# usage: build ARCH   Prints the path of the binary.
+build() {
+    local cpu flags=()
+    case $1 in
+        amd64 | x86_64) cpu=x86_64 ;;
+        arm64 | aarch64) cpu=aarch64 ;;
+        *) die "ARCHS=$ARCHS: the architectures are amd64 and arm64" ;;
+    esac
+    if [ "$cpu" != "$(uname -m)" ]; then
+        command -v "$cpu-linux-gnu-gcc" > /dev/null || die "$cpu-linux-gnu-gcc is missing; on Debian, install crossbuild-essential-$1"
+        [ -d "$(rustc --print target-libdir --target "$cpu-unknown-linux-gnu")" ] || die "run: rustup target add $cpu-unknown-linux-gnu"
+        flags=(-C "linker=$cpu-linux-gnu-gcc")
+    fi
+    # Without -p, the dependencies would get the features that the tests' crates ask for. Only here are the symbols dropped, so that the
+    # benchmarks' build can be profiled.
+    cargo rustc --release --locked -p etcd-operator --bin etcd-operator --target "$cpu-unknown-linux-gnu" \
+        --message-format=json-render-diagnostics -- -C strip=symbols "${flags[@]}" | jq -r '.executable // empty'
+}
+
+binaries=()
 if [ -n "${DIST_BINARY:-}" ]; then
-    [ -f "$DIST_BINARY" ] || die "DIST_BINARY=$DIST_BINARY: no such file"
-    binary=$(realpath "$DIST_BINARY")
+    IFS=: read -r -a binaries <<< "$DIST_BINARY"
     compression=-1
 else
-    # Without -p, the dependencies would get the features that the tests' crates ask for.
-    binary=$(cd "$root" && cargo build --release --locked -p etcd-operator --bin etcd-operator --message-format=json-render-diagnostics | jq -r '.executable // empty')
+    for arch in ${ARCHS:-$(uname -m)}; do binaries+=("$(cd "$root" && build "$arch")"); done
     compression=-9
 fi
-# A dynamic binary names its loader in its first page.
-if grep -qa '/ld-' <(head -c 4096 "$binary"); then
-    die "$binary is not static, so it cannot run in the image; build it in the checkout, with RUSTFLAGS unset"
-fi
-# The ELF header's e_machine.
-case $(od -An -tx1 -j18 -N2 "$binary" | tr -d ' ') in
-    3e00) arch=amd64 triple=x86_64-unknown-linux-gnu ;;
-    b700) arch=arm64 triple=aarch64-unknown-linux-gnu ;;
-    *) die "$binary is not a Linux binary for amd64 or arm64" ;;
-esac
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
-mkdir "$work/out" "$work/bin"
-install -m 755 "$binary" "$work/bin/etcd-operator"
-base=etcd-operator-$version-linux-$arch
+mkdir "$work/out"
 # Fixed times and owners make the archives depend on their content alone.
 epoch=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2> /dev/null || echo 0)}
 created=$(date -u -d "@$epoch" +%FT%TZ)
 
 pack() { tar --sort=name --mtime="@$epoch" --owner=0 --group=0 --numeric-owner --mode=u+rw,go=rX -c "$@"; }
 sha256() { sha256sum < "$1" | cut -d' ' -f1; }
+
+# usage: take BINARY   Makes it the one that the functions below package.
+take() {
+    [ -f "$1" ] || die "DIST_BINARY=$1: no such file"
+    # A dynamic binary names its loader in its first page.
+    if grep -qa '/ld-' <(head -c 4096 "$1"); then
+        die "$1 is not static, so it cannot run in the image; build it in the checkout, with RUSTFLAGS unset"
+    fi
+    # The ELF header's e_machine.
+    case $(od -An -tx1 -j18 -N2 "$1" | tr -d ' ') in
+        3e00) arch=amd64 triple=x86_64-unknown-linux-gnu ;;
+        b700) arch=arm64 triple=aarch64-unknown-linux-gnu ;;
+        *) die "$1 is not a Linux binary for amd64 or arm64" ;;
+    esac
+    base=etcd-operator-$version-linux-$arch
+    [ ! -e "$work/out/$base.tar.gz" ] || die "$1 is a second binary for $arch"
+    rm -rf "$work/bin" "$work/oci"
+    install -D -m 755 "$1" "$work/bin/etcd-operator"
+}
 
 binary_archive() {
     # A copy and not a link, because krew refuses archives with links.
@@ -72,6 +98,16 @@ blob() {
     mv "$work/blob" "$work/oci/blobs/sha256/$sum"
 }
 
+# usage: index < DESCRIPTORS
+index() { jq -sc '{schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json", manifests: .}'; }
+
+# usage: name_image < DESCRIPTOR   Makes this the one image of the layout.
+name_image() {
+    jq -c --arg image "$image" --arg tag "${image##*:}" \
+        '. + {annotations: {"io.containerd.image.name": $image, "org.opencontainers.image.ref.name": $tag}}' | index > "$work/oci/index.json"
+    echo '{"imageLayoutVersion":"1.0.0"}' > "$work/oci/oci-layout"
+}
+
 # An OCI image layout, plus the manifest.json that older versions of `docker load` need.
 image_archive() {
     local layer config manifest
@@ -88,17 +124,19 @@ image_archive() {
     manifest=$(jq -nc --argjson config "$config" --argjson layer "$layer" '{
         schemaVersion: 2, mediaType: "application/vnd.oci.image.manifest.v1+json", config: $config, layers: [$layer]
     }' | blob application/vnd.oci.image.manifest.v1+json)
-    jq -nc --argjson manifest "$manifest" --arg image "$image" --arg tag "${image##*:}" --arg arch "$arch" '{
-        schemaVersion: 2, mediaType: "application/vnd.oci.image.index.v1+json",
-        manifests: [$manifest + {
-            platform: {architecture: $arch, os: "linux"},
-            annotations: {"io.containerd.image.name": $image, "org.opencontainers.image.ref.name": $tag}}]
-    }' > "$work/oci/index.json"
+    jq -c --arg arch "$arch" '. + {platform: {architecture: $arch, os: "linux"}}' <<< "$manifest" | tee -a "$work/manifests" | name_image
     jq -nc --argjson config "$config" --argjson layer "$layer" --arg image "$image" '
         def file: "blobs/" + (.digest | sub(":"; "/"));
         [{Config: ($config | file), RepoTags: [$image], Layers: [$layer | file]}]' > "$work/oci/manifest.json"
-    echo '{"imageLayoutVersion":"1.0.0"}' > "$work/oci/oci-layout"
     pack -C "$work/oci" oci-layout index.json manifest.json blobs > "$work/out/$base.oci.tar"
+    cp -r "$work/oci/blobs" "$work/"
+}
+
+# One image for all architectures, from which each node pulls its own.
+index_archive() {
+    cp -r "$work/blobs" "$work/oci/"
+    index < "$work/manifests" | blob application/vnd.oci.image.index.v1+json | name_image
+    pack -C "$work/oci" oci-layout index.json blobs > "$work/out/etcd-operator-$version.oci.tar"
 }
 
 chart() {
@@ -112,7 +150,6 @@ chart() {
 
 # krew wants the file to be named after the plugin.
 krew_manifest() {
-    local url=${DIST_URL:-}
     cat > "$work/out/etcd.yaml" << END
 apiVersion: krew.googlecontainertools.github.com/v1alpha2
 kind: Plugin
@@ -125,6 +162,12 @@ spec:
     Shows the health and the members of an etcd cluster that etcd-operator manages,
     takes and restores backups, moves the leadership and collects support bundles.
   platforms:
+END
+}
+
+krew_platform() {
+    local url=${DIST_URL:-}
+    cat >> "$work/out/etcd.yaml" << END
     - selector:
         matchLabels: {os: linux, arch: $arch}
       uri: "${url:+${url%/}/}$base.tar.gz"
@@ -160,11 +203,16 @@ sbom() {
             }' > "$work/out/$base.cdx.json"
 }
 
-binary_archive
-image_archive
-chart
 krew_manifest
-sbom
+for binary in "${binaries[@]}"; do
+    take "$binary"
+    binary_archive
+    image_archive
+    krew_platform
+    sbom
+done
+[ "${#binaries[@]}" = 1 ] || index_archive
+chart
 (cd "$work/out" && sha256sum -- * > "$work/SHA256SUMS")
 mkdir -p "$out"
 mv "$work/SHA256SUMS" "$work/out"/* "$out/"

@@ -32,7 +32,7 @@ notes=$(awk -v version="$version" '/^## / {is_inside = $2 == version; next} is_i
 [ -n "$notes" ] || die "CHANGELOG.md has nothing under \"## $version\": add the release's notes"
 
 if [ "$verb" = package ]; then
-    IMAGE=$image:$TAG DIST_URL=$site/releases/download/$TAG exec "$root/deploy/dist.sh"
+    ARCHS="amd64 arm64" IMAGE=$image:$TAG DIST_URL=$site/releases/download/$TAG exec "$root/deploy/dist.sh"
 fi
 
 for program in skopeo cosign gh; do
@@ -43,6 +43,7 @@ helm=$("$root/tests/tools.sh" helm)/helm
 grep -qsF "$site/releases/download/$TAG/" "$out/etcd.yaml" || die "$out has no files for $TAG of $REPOSITORY; run make dist-tag"
 cd "$out"
 sha256sum --check --quiet SHA256SUMS || die "the files in $out have changed; run make dist-tag"
+grep -q " etcd-operator-$version.oci.tar$" SHA256SUMS || die "$out has the files of only one architecture; run make dist-tag"
 # The directory may also hold the files of earlier builds.
 mapfile -t files < <(awk '{print $2}' SHA256SUMS)
 # A tag that was moved must not replace an image that users already run.
@@ -61,8 +62,8 @@ skopeo login --username "${GITHUB_ACTOR:-${REPOSITORY%/*}}" --password-stdin "$r
 cosign sign-blob --yes --bundle SHA256SUMS.sigstore.json SHA256SUMS
 
 # The signatures name digests, because a tag could move between the push and the signature.
-skopeo copy --digestfile "$work/digest" "oci-archive:$(grep -o '[^ ]*\.oci\.tar$' SHA256SUMS)" "docker://$image:$TAG"
-cosign sign --yes "$image@$(cat "$work/digest")"
+skopeo copy --all --digestfile "$work/digest" "oci-archive:etcd-operator-$version.oci.tar" "docker://$image:$TAG"
+cosign sign --yes --recursive "$image@$(cat "$work/digest")"
 
 "$helm" push "etcd-operator-$version.tgz" "oci://$image/charts" 2>&1 | tee "$work/pushed"
 digest=$(sed -n 's/^Digest: //p' "$work/pushed")

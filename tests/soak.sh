@@ -84,7 +84,7 @@ choose() {
         awk '$4 == "failed" || $4 == "pending"' "$scratch/candidates" > "$scratch/todo"
     fi
     command -v micromamba > /dev/null || skip 'kubernetes_1_3[03]|kubeadm::.*1_33' micromamba
-    has_loop_device || skip loop_disks 'a loop device'
+    has_loop_device || skip 'loop_disks|power_cuts::' 'a loop device'
     [ -z "${FILTER:-}" ] || [ -s "$scratch/todo" ] || die "FILTER=$FILTER selects no test that this machine can run"
 }
 

@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Runs a tier of the tests, and fails if one of its suites ran no test. docs/development.md describes the tiers; the soak is in soak.sh.
-# usage: suites.sh check|test|bench|power-cuts|small-disk
+# usage: suites.sh check|test|bench|power-cuts|small-disk|arm64
 #   FILTER=REGEX    only the tests whose names match
 #   TEST_SEED=N     seed of the random tests (default: 1, and a new one for power-cuts)
 #   CUTS=N          power-cuts: their number (default: 100)
 #   MINUTES=N       small-disk: how long it writes (default: 30)
 set -euo pipefail
 tier=${1:-}
-[[ $tier =~ ^(check|test|bench|power-cuts|small-disk)$ ]] || { echo "usage: suites.sh check|test|bench|power-cuts|small-disk" >&2; exit 2; }
+[[ $tier =~ ^(check|test|bench|power-cuts|small-disk|arm64)$ ]] || { echo "usage: suites.sh check|test|bench|power-cuts|small-disk|arm64" >&2; exit 2; }
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/runner.sh
 . tests/runner.sh
@@ -22,6 +22,10 @@ slow='test(/^(inputs::(commands|objects)|install::(uninstall|upgrade)|witness::l
     | test(/^keeper::storage::a_real_database|^relay::clients::a_relay_takes_more/)'
 integration="(binary(integration) | test(/real_etcd/)) - ($variants) - ($slow)"
 scenarios='binary(e2e) & test(/^journey::|^kubeadm::.*one_node_is_checked/)'
+# The tests that read stored formats, relay or diagnose through the binary, which OPERATOR can replace. Under qemu a process's
+# executable is the emulator, so nothing that copies it is among them.
+of_the_binary='test(/^(backup::released|golden::output|history::(commands|page_sizes)|recover::inspect|salvage::commands)::/)
+    | test(/^(relay::(local|streams|tls|writes)|doctor::(damage|discovery|identity|node|usage))::/)'
 
 cargo_test() { cargo test --locked --workspace --tests --no-fail-fast --quiet -- "$@"; }
 
@@ -66,11 +70,12 @@ case $tier in
         if is_wanted "$integration"; then on_loopback integration "$integration"; fi
         if is_wanted "$scenarios"; then in_lanes scenarios "$scenarios"; fi
         ;;
+    arm64) on_loopback arm64 "binary(integration) & ($of_the_binary) - ($variants)" ;;
     bench) in_lanes benchmarks 'binary(e2e) & test(/^bench::/)' --no-capture ;;
     small-disk) in_lanes small-disk 'binary(e2e) & test(/^history::small_disk::/)' --no-capture ;;
     power-cuts)
         if has_loop_device; then
-            in_lanes power-cuts 'binary(e2e) & test(/^power_cuts::/)' --success-output immediate
+            in_lanes power-cuts 'binary(e2e) & test(/^power_cuts::in_/)' --success-output immediate
         else
             echo "this machine has no loop device: the tests in which a power cut drops unsynced data are skipped"
             count power-cuts tests 0 0 0

@@ -3,7 +3,7 @@
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
 # usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
-#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|nextest|deny|mutants|prometheus
+#        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|nextest|deny|mutants|prometheus|zig
 #        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36 or 50cd836
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -89,6 +89,7 @@ case ${1:-} in
     mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
     etcd-debian) once etcd-debian from_debian etcd-server ;;
     prometheus) once prometheus from_debian prometheus ;;
+    zig) once zig-0.14.1 from_conda zig=0.14.1 ;;
     release) release "${2:-90f1caf}" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;
 esac

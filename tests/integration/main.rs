@@ -26,3 +26,11 @@ mod relay;
 mod salvage;
 mod wait;
 mod witness;
+
+/// The binary under test. `OPERATOR` names another, such as a release build or one for arm64.
+fn operator_path() -> &'static str {
+    static PATH: std::sync::OnceLock<String> = std::sync::OnceLock::new();
+    PATH.get_or_init(|| {
+        std::env::var("OPERATOR").unwrap_or(env!("CARGO_BIN_EXE_etcd-operator").into())
+    })
+}

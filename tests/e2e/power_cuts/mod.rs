@@ -4,6 +4,7 @@
 //! A *round* takes one cluster through its operations. It depends on its own seed only, which is
 //! that of the round before plus one.
 
+mod adopted;
 mod files;
 mod round;
 
@@ -44,11 +45,18 @@ fn in_a_pivot_a_backup_and_a_restore() {
 }
 
 fn back_up_and_restore(round: &mut Round, fixture: &Fixture) {
+    back_up(round, fixture);
+    restore(round, fixture);
+}
+
+fn back_up(round: &mut Round, fixture: &Fixture) {
     round.allow_a_restore_to_now();
     let backup = object("EtcdBackup", "once", &json!({"clusterName": "kube-etcd"}));
     let taken = wait(fixture, "etcdbackup/once", "jsonpath={.status.succeeded}=true");
     round.run("backup", 4, &mut [apply(fixture, &backup), taken]);
+}
 
+fn restore(round: &mut Round, fixture: &Fixture) {
     let spec = json!({"etcdCluster": {"name": "kube-etcd"}, "node": {"backupName": "once"}});
     let size = format!("jsonpath={{.status.size}}={}", fixture.bed.options().nodes);
     let cluster = |condition| wait(fixture, "etcd/kube-etcd", condition);

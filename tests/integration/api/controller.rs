@@ -72,7 +72,7 @@ pub fn controllers_serve_metrics_and_probes(api: &Api) {
 }
 
 fn start_controller(api: &Api, port: u16, holder: &str) -> Running {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut command = Command::new(crate::operator_path());
     command.args([
         "controller",
         "--holder",

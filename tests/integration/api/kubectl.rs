@@ -65,11 +65,7 @@ fn outcome(out: Output) -> Outcome {
 
 pub fn the_plugin_reports_and_changes_objects(api: &Api) {
     let path = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(
-        env!("CARGO_BIN_EXE_etcd-operator"),
-        path.path().join("kubectl-etcd"),
-    )
-    .unwrap();
+    std::os::unix::fs::symlink(crate::operator_path(), path.path().join("kubectl-etcd")).unwrap();
     let admin = User { api, path, kubeconfig: api.folder.path().join("admin.kubeconfig") };
     api.ok(&["create", "namespace", NAMESPACE], None);
     admin.expect(&["status"], 1, &["there is no EtcdCluster in namespace cli"]);
@@ -113,7 +109,7 @@ pub fn the_plugin_reports_and_changes_objects(api: &Api) {
 
 /// Uses the status that the real controller writes.
 fn a_blocked_cluster_is_explained(admin: &User) {
-    let mut controller = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut controller = Command::new(crate::operator_path());
     controller.args([
         "controller",
         "--holder",
@@ -460,11 +456,7 @@ fn missing_permissions_are_reported(admin: &User) {
     let kubeconfig = api.folder.path().join("jane.kubeconfig");
     std::fs::write(&kubeconfig, config.to_string()).unwrap();
     let path = tempfile::tempdir().unwrap();
-    std::os::unix::fs::symlink(
-        env!("CARGO_BIN_EXE_etcd-operator"),
-        path.path().join("kubectl-etcd"),
-    )
-    .unwrap();
+    std::os::unix::fs::symlink(crate::operator_path(), path.path().join("kubectl-etcd")).unwrap();
     let jane = User { api, path, kubeconfig };
     jane.expect(&["status"], 1, &["cannot list resource \"etcdclusters\"", "docs/security.md"]);
     let role = "--resource=etcdclusters.etcd.database.coreos.com,\

@@ -18,7 +18,7 @@ fn a_backup_of_the_release_restores_into_an_etcd_that_serves_its_data() {
         .unwrap();
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
-    let mut restore = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut restore = Command::new(crate::operator_path());
     restore
         .args(["snapshot", "restore"])
         .arg(backup)

@@ -104,7 +104,7 @@ impl Member {
 
     /// Runs a command line that `doctor` has printed.
     pub fn shell(&self, line: &str) {
-        let ours = Path::new(env!("CARGO_BIN_EXE_etcd-operator")).parent().unwrap();
+        let ours = Path::new(crate::operator_path()).parent().unwrap();
         let path = format!(
             "{}:{}:/usr/bin:/bin",
             ours.display(),
@@ -330,7 +330,7 @@ pub struct Report {
 }
 
 pub fn operator() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut command = Command::new(crate::operator_path());
     command.env_clear().stdin(Stdio::null());
     command
 }

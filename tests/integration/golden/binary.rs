@@ -8,9 +8,7 @@ use serde_json::{Value, json};
 
 /// Today's binary, or the one that `GOLDEN_BINARY` names.
 pub fn path() -> PathBuf {
-    std::env::var_os("GOLDEN_BINARY")
-        .unwrap_or_else(|| env!("CARGO_BIN_EXE_etcd-operator").into())
-        .into()
+    std::env::var_os("GOLDEN_BINARY").unwrap_or_else(|| crate::operator_path().into()).into()
 }
 
 /// The binary with space-separated arguments. The environment is empty, so that no kubeconfig,

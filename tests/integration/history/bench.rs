@@ -14,7 +14,7 @@ const ROUND: Duration = Duration::from_secs(12);
 const WRITERS: u32 = 32;
 
 fn operator() -> String {
-    std::env::var("OPERATOR").unwrap_or(env!("CARGO_BIN_EXE_etcd-operator").into())
+    crate::operator_path().into()
 }
 
 struct Recorder(Child);

@@ -10,8 +10,6 @@ use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::pki::Ca;
 use crate::keeper::common::{etcd_bin, wait_for};
 
-const OPERATOR: &str = env!("CARGO_BIN_EXE_etcd-operator");
-
 struct Recorder(Child);
 
 impl Drop for Recorder {
@@ -23,8 +21,12 @@ impl Drop for Recorder {
 
 #[track_caller]
 pub fn snapshot(args: &[&str], code: i32, phrase: &str) {
-    let output =
-        Command::new(OPERATOR).arg("snapshot").args(args).env("TZ", "Asia/Tokyo").output().unwrap();
+    let output = Command::new(crate::operator_path())
+        .arg("snapshot")
+        .args(args)
+        .env("TZ", "Asia/Tokyo")
+        .output()
+        .unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.code() == Some(code) && text.contains(phrase), "{args:?}: {text}");
 }
@@ -39,7 +41,7 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
     let (member, dir) = (&cluster.members[0], text(history.path()));
     let record = || {
-        let mut command = Command::new(OPERATOR);
+        let mut command = Command::new(crate::operator_path());
         command.args(["snapshot", "save", "--continuous", dir, "--endpoint", &member.url]);
         Recorder(command.stdout(Stdio::null()).spawn().unwrap())
     };
@@ -77,7 +79,8 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
 
 /// Starts a recorder with etcdctl's variables. The function waits for a phrase in its log.
 fn record(member: &Member, dir: &str, flags: &[&str]) -> (Recorder, impl Fn(&str) + use<>) {
-    let (log, mut command) = (member.root.join("recorder.log"), Command::new(OPERATOR));
+    let (log, mut command) =
+        (member.root.join("recorder.log"), Command::new(crate::operator_path()));
     command.args(["snapshot", "save", "--continuous", dir]).args(flags);
     command.envs(member.etcdctl_variables()).stderr(std::fs::File::create(&log).unwrap());
     let says = move |phrase: &str| {

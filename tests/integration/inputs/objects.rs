@@ -11,7 +11,7 @@ struct Controller(Child);
 
 impl Controller {
     fn start(cluster: &Cluster) -> Self {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+        let mut command = Command::new(crate::operator_path());
         command
             .args(["controller", "--holder", "only", "--metrics-address", "off"])
             .env("RUST_LOG", "error");

@@ -52,6 +52,44 @@ fn the_release_files_agree_with_each_other() {
     check_sbom(&shell, &binary);
 }
 
+#[test]
+#[ignore = "needs helm and jq"]
+fn two_architectures_are_one_image_and_one_plugin() {
+    let shell = Shell::new();
+    // Only the header is read, so a changed one stands for a build for the other architecture.
+    let mut other = std::fs::read(crate::operator_path()).unwrap()[..8192].to_vec();
+    other[18] = if other[18] == 0x3e { 0xb7 } else { 0x3e };
+    std::fs::write(shell.path("other"), other).unwrap();
+    let dist = |binaries: &str| {
+        shell.run(&format!(
+            "DIST_BINARY={binaries} IMAGE={IMAGE} DIST_DIR=dist {ROOT}/deploy/dist.sh"
+        ))
+    };
+    dist("other:other").fails(1, &["is a second binary for"]);
+    dist("$(command -v etcd-operator):other").ok();
+
+    let version = env!("CARGO_PKG_VERSION");
+    shell.run(&format!("tar -xf dist/etcd-operator-{version}.oci.tar")).ok();
+    let file = |descriptor: &Value| {
+        format!("blobs/{}", descriptor["digest"].as_str().unwrap().replace(':', "/"))
+    };
+    let read = |descriptor: &Value| json_output(&shell, &format!("cat {}", file(descriptor)));
+    let named = &json_output(&shell, "cat index.json")["manifests"];
+    assert_eq!(named[0]["annotations"]["io.containerd.image.name"], IMAGE);
+    let images = read(&named[0])["manifests"].take();
+    let plugin = &objects(&shell.run("cat dist/etcd.yaml").ok())["Plugin etcd"];
+    for (index, binary) in ["$(command -v etcd-operator)", "other"].into_iter().enumerate() {
+        let (manifest, arch) = (read(&images[index]), &images[index]["platform"]["architecture"]);
+        assert_eq!(&read(&manifest["config"])["architecture"], arch);
+        shell.run(&format!("tar -xOf {} | cmp - {binary}", file(&manifest["layers"][0]))).ok();
+        let platform = &plugin["spec"]["platforms"][index];
+        assert_eq!(&platform["selector"]["matchLabels"]["arch"], arch);
+        let archive = platform["uri"].as_str().unwrap();
+        shell.run(&format!("tar -xOf dist/{archive} kubectl-etcd | cmp - {binary}")).ok();
+    }
+    assert_ne!(images[0]["platform"], images[1]["platform"]);
+}
+
 fn check_sbom(shell: &Shell, binary: &str) {
     let sbom = json_output(shell, "cat dist/*.cdx.json");
     assert_eq!(sbom["metadata"]["component"]["hashes"][0]["content"], binary);

@@ -50,7 +50,7 @@ impl Shell {
 
     /// Runs a line of bash, with the programs under test on the PATH.
     pub fn run(&self, line: &str) -> Run {
-        let operator = Path::new(env!("CARGO_BIN_EXE_etcd-operator")).parent().unwrap().display();
+        let operator = Path::new(crate::operator_path()).parent().unwrap().display();
         let kubernetes = std::env::var("KUBE_BIN").map(|dir| dir + ":").unwrap_or_default();
         let helm = format!("helm() {{ \"$({ROOT}/tests/tools.sh helm)/helm\" \"$@\"; }}");
         let output = Command::new("bash")

@@ -80,7 +80,7 @@ fn etcdctl(endpoint: &str, args: &[&str]) -> Option<String> {
 }
 
 fn recover(args: &[&str]) -> (bool, String) {
-    let out = Command::new(env!("CARGO_BIN_EXE_etcd-operator"))
+    let out = Command::new(crate::operator_path())
         .args(["recover", "inspect"])
         .args(args)
         .output()

@@ -18,7 +18,7 @@ use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
 /// Runs `recover` on a node and returns its output, as an error if it failed.
 fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
     let root = |path: &Path| path.ancestors().nth(2).unwrap().to_owned();
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut command = Command::new(crate::operator_path());
     command.arg("recover").args(args).args(["--node", &node.name]);
     command
         .arg("--operator-root")

@@ -171,7 +171,7 @@ impl Relay {
     }
 
     pub fn install(&self, endpoint: &str, more: &[&str]) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+        let mut command = Command::new(crate::operator_path());
         command
             .args(["relay", "install", "--image=etcd.test/etcd:v3", "--boot-endpoint", endpoint])
             .args(more);

@@ -85,7 +85,7 @@ fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_w
     relay.start();
     assert!(bed.try_etcdctl(&relay.url(), &["get", "any"]).is_err());
     let (workers, node) = (relay.workers(), bed.tmp.path().join("no-member"));
-    let mut renew = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut renew = Command::new(crate::operator_path());
     renew.args(["recover", "renew-certs", "--operator-root"]).arg(node.join("operator"));
     let refusal = String::from_utf8(renew.output().unwrap().stderr).unwrap();
     assert!(

@@ -37,7 +37,7 @@ fn a_snapshot_is_saved_from_localhost() {
     let members = cluster(&bed, 1, &[]);
     let mut relay = Relay::started(&bed, "n0", &members[0].url);
     let url = relay.take_over(&members[0]);
-    let mut save = Command::new(env!("CARGO_BIN_EXE_etcd-operator"));
+    let mut save = Command::new(crate::operator_path());
     save.args(["snapshot", "save", "--cacert=ca.crt", "--cert=client.crt", "--key=client.key"]);
     save.arg("--endpoint").arg(url.replace("https://127.0.0.1", "localhost")).arg(bed.tmp.path());
     let saved = save.current_dir(relay.paths.pki()).output().unwrap();
