@@ -76,7 +76,7 @@ take() {
     esac
     base=etcd-operator-$version-linux-$arch
     [ ! -e "$work/out/$base.tar.gz" ] || die "$1 is a second binary for $arch"
-    rm -rf "$work/bin" "$work/oci"
+    rm -rf "${work:?}"/{bin,oci}
     install -D -m 755 "$1" "$work/bin/etcd-operator"
 }
 

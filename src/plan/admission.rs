@@ -75,8 +75,7 @@ impl Admission<'_> {
             // This is etcd's own rule, by which the newest of four or more voters need not count.
             Step::RemoveMember { member, .. } if responds(member) => {
                 let settled = self.connected.iter().filter(|(_, time)| *time >= CONNECTED);
-                let has_no_learner = self.connected.len() <= self.voters;
-                all_for(CONNECTED) || has_no_learner && settled.count() > 1 + (self.voters - 1) / 2
+                all_for(CONNECTED) || settled.count() > 1 + self.voters.saturating_sub(1) / 2
             }
             _ => true,
         }

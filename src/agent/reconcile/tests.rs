@@ -1,4 +1,4 @@
-use etcd_operator_api::member::{Certificates, Csr, DataSize, Role};
+use etcd_operator_api::member::{Certificates, Csr, DataSize, Role, RunSpec};
 
 use super::*;
 use crate::testing::{self, ca, sign};
@@ -64,6 +64,25 @@ async fn a_member_is_set_up_step_by_step_and_then_stable() {
     }
     assert_eq!(reconciler.reconcile(&member).await, status, "a second reconcile changes nothing");
     assert_eq!(list_files(root.path()), files);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_pod_outlives_its_seat_long_enough_for_a_replacement() {
+    let root = tempfile::tempdir().unwrap();
+    let (mut reconciler, mut member) = (new_reconciler(root.path()), testing::member());
+    let status = reconciler.reconcile(&Arc::new(member.clone())).await;
+    sign_certificates(&mut member, status.csr.as_ref().unwrap());
+    reconciler.reconcile(&Arc::new(member.clone())).await;
+
+    member.spec.role = Role::Candidate;
+    let order = &mut member.spec.seat.as_mut().unwrap().order;
+    (order.run, order.sequence) = (RunSpec::Stop, order.sequence + 1);
+    let (member, pod) = (Arc::new(member), root.path().join("manifests/etcd-kube-etcd.yaml"));
+    assert_eq!(reconciler.reconcile(&member).await.problem, "");
+    assert!(pod.exists());
+    clock::sleep(POD_KEPT_FOR).await;
+    reconciler.reconcile(&member).await;
+    assert!(!pod.exists());
 }
 
 #[tokio::test]

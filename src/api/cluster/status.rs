@@ -280,3 +280,36 @@ pub struct Intent {
     /// Lineage of the cluster to which the step applies.
     pub lineage: i64,
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn a_change_counts_for_two_minutes_and_not_while_it_is_blocked() {
+        let start = Timestamp::EPOCH + Duration::from_secs(1000);
+        for (ready, progressing, now, expected) in [
+            ("False", "True", 1119, true),
+            ("False", "True", 1120, false),
+            ("False", "True", 999, false),
+            ("False", "False", 1001, false),
+            ("True", "True", 1001, false),
+        ] {
+            let condition = |(type_, status): (ConditionType, &str)| Condition {
+                type_: type_.to_string(),
+                status: status.into(),
+                reason: String::new(),
+                message: String::new(),
+                last_transition_time: start.to_string(),
+                observed_generation: 1,
+            };
+            let all = [(ConditionType::Ready, ready), (ConditionType::Progressing, progressing)];
+            let status =
+                EtcdClusterStatus { conditions: all.map(condition).into(), ..Default::default() };
+            let is_changing = status.is_changing(Timestamp::EPOCH + Duration::from_secs(now));
+            assert_eq!(is_changing, expected, "{ready} {progressing} {now}");
+        }
+    }
+}

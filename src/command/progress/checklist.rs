@@ -26,6 +26,12 @@ pub struct Checklist<S> {
     is_complete: bool,
 }
 
+impl<S: Copy + Ord> Default for Checklist<S> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<S: Copy + Ord> Checklist<S> {
     /// Starts before the first stage.
     pub fn new() -> Self {

@@ -19,6 +19,12 @@ pub struct Screen {
     is_suspended: AtomicBool,
 }
 
+impl Default for Screen {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl Screen {
     /// Draws nothing yet.
     pub fn new() -> Self {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use etcd_operator_plan::{Absences, CAUGHT_UP_ENTRIES};
 use etcd_operator_types::{MemberId, NodeName, Timestamp};
 
-use super::Reading;
+use super::{Listed, Reading};
 
 /// The two samples of a lag are at least this far apart.
 const SAMPLE_GAP: Duration = Duration::from_millis(100);
-/// etcd's election timeout. A member that is at most this far behind holds up no write for longer.
+/// etcd's election timeout. A new voter that is at most this far behind holds up no write for longer.
 const RECENT: Duration = Duration::from_secs(1);
 /// How long a new learner may wait for its first proposal: etcd's default timeout, and a second for
 /// the retry.
@@ -31,7 +31,7 @@ pub(crate) struct Health {
 #[derive(Clone, Copy)]
 pub(crate) struct Lag {
     pub(crate) entries: u64,
-    /// The same for the planner, in this sample and the one before. On a busy cluster a member is always
+    /// The same for the planner, in this sample and the one before. On a busy cluster a learner is always
     /// many entries behind, so it also counts as caught up if it has all that was committed just before.
     pub(crate) effective: (u64, Option<u64>),
     commit: u64,
@@ -57,14 +57,17 @@ impl Health {
             if now.since(*self.responding_since.entry(id).or_insert(now)) >= settle {
                 self.unsettled_since.remove(&id);
             }
-            self.note_lag(id, commit, status.applied_index, now);
+            self.note_lag(member, commit, status.applied_index, now);
         }
     }
 
-    fn note_lag(&mut self, id: MemberId, commit: u64, applied: u64, now: Timestamp) {
+    fn note_lag(&mut self, member: &Listed, commit: u64, applied: u64, now: Timestamp) {
+        let id = member.id;
         let (last, entries) = (self.lags.get(&id), commit.saturating_sub(applied));
         let keeps_up = last.is_some_and(|it| now.since(it.at) <= RECENT && applied >= it.commit);
-        let effective = if keeps_up { entries.min(CAUGHT_UP_ENTRIES) } else { entries };
+        // The next leader is chosen by its lag, so that of a voter stays as it is.
+        let effective =
+            if keeps_up && member.is_learner { entries.min(CAUGHT_UP_ENTRIES) } else { entries };
         let lag = match last {
             // The sample keeps its time, so that the gap is reached however fast reconciles follow.
             Some(last) if now.since(last.at) < SAMPLE_GAP => {
@@ -116,16 +119,27 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::testing::listed;
 
     #[test]
-    fn a_member_is_caught_up_if_it_has_what_was_committed_within_the_last_second() {
-        for (millis, applied, expected) in
-            [(500, 1000, CAUGHT_UP_ENTRIES), (500, 999, 501), (1001, 1000, 500), (1001, 1490, 10)]
-        {
-            let (mut health, id) = (Health::default(), MemberId(1));
-            health.note_lag(id, 1000, 700, Timestamp::EPOCH);
-            health.note_lag(id, 1500, applied, Timestamp::EPOCH + Duration::from_millis(millis));
-            let lag = health.lag(id).map(|lag| (lag.entries, lag.effective));
+    fn a_learner_has_caught_up_if_it_has_what_was_committed_within_the_last_second() {
+        for (is_learner, millis, applied, expected) in [
+            (true, 500, 1000, CAUGHT_UP_ENTRIES),
+            (true, 500, 999, 501),
+            (true, 1001, 1000, 500),
+            (true, 1001, 1490, 10),
+            (false, 500, 1000, 500),
+        ] {
+            let (mut health, member) =
+                (Health::default(), Listed { is_learner, ..listed(1, None) });
+            health.note_lag(&member, 1000, 700, Timestamp::EPOCH);
+            health.note_lag(
+                &member,
+                1500,
+                applied,
+                Timestamp::EPOCH + Duration::from_millis(millis),
+            );
+            let lag = health.lag(member.id).map(|lag| (lag.entries, lag.effective));
             assert_eq!(lag, Some((1500 - applied, (expected, Some(300)))), "{millis} {applied}");
         }
     }

@@ -44,6 +44,8 @@ pub(crate) struct Guards {
     pub(crate) owners: Option<Vec<OwnerReference>>,
     /// Whether one of the nodes is cordoned, so that the existing guards must not be replaced.
     pub(crate) is_frozen: bool,
+    /// Whether some of the nodes no longer have a voter, so that no guard may be evicted.
+    pub(crate) is_held: bool,
 }
 
 /// The image of the controller's own pod.

@@ -43,7 +43,7 @@ fn a_removal_waits_for_the_newest_voters_only_if_etcd_needs_them() {
     ] {
         let connected =
             (1..=voters).map(|n| (id(n), secs(if n <= new { 1 } else { 60 }))).collect();
-        let admission = Admission { voters: voters as usize, connected, ..connected_for(ms(0)) };
+        let admission = Admission { voters, connected, ..connected_for(ms(0)) };
         assert_eq!(admission.decide(&remove), verdict, "{new} of {voters}");
     }
 }

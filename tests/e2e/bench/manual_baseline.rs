@@ -7,12 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::support::Fixture;
 use crate::support::backups::until_nodes_record;
 use crate::support::load::Load;
-use crate::support::objects::NAMESPACE;
+use crate::support::objects::{NAMESPACE, status};
 use crate::support::seed_data;
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_witness::{Invariant, Verdict};
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// Writes per second through the API. At 50 of the 1,000, two cores cannot keep up with five
@@ -202,9 +202,8 @@ fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
         let leader = fixture.leader();
         let follower =
             ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
-        let timings = [(follower.to_owned(), "follower"), (leader, "leader")]
-            .map(|(node, role)| replace_wiped_disk(actor, &fixture, &node, role));
-        timings
+        [(follower.to_owned(), "follower"), (leader, "leader")]
+            .map(|(node, role)| replace_wiped_disk(actor, &fixture, &node, role))
     });
     let [by_hand, operator] = Vec::from_iter(timings)[..] else { return };
     for ((role, human_took, human_ms), (_, took, ms)) in by_hand.into_iter().zip(operator) {
@@ -230,6 +229,13 @@ fn replace_wiped_disk<'a>(
     role: &'a str,
 ) -> (&'a str, f64, f64) {
     if actor == Actor::Operator {
+        fixture.until("both copies of the backup have a snapshot", LIMIT, || {
+            let copies = status(fixture, "etcdbackup", "default")["recordings"].take();
+            let has_data =
+                |it: &&Value| it["bytes"].as_u64() > Some(1 << 28) && it["windows"][0].is_object();
+            copies.as_array().is_some_and(|all| all.iter().filter(has_data).count() >= 2)
+                && status(fixture, "etcdbackup", "default")["run"].is_null()
+        });
         until_nodes_record(fixture, 2);
     }
     let before = fixture.members();

@@ -41,7 +41,10 @@ pub(super) fn replicas(guards: &Guards) -> usize {
 }
 
 pub(super) fn min_available(guards: &Guards) -> usize {
-    if replicas(guards) == 0 { 0 } else { quorum_of(guards.nodes.len()) }
+    match replicas(guards) {
+        all if all == 0 || guards.is_held => all,
+        all => quorum_of(all),
+    }
 }
 
 pub(super) fn covered_nodes(deployment: &Deployment) -> Option<BTreeSet<String>> {
@@ -198,7 +201,14 @@ mod tests {
             image,
             owners: None,
             is_frozen: false,
+            is_held: false,
         }
+    }
+
+    #[test]
+    fn no_guard_may_be_evicted_while_one_stands_for_a_removed_member() {
+        let held = Guards { is_held: true, ..guarded(&["a", "b", "c"]) };
+        assert_eq!(budget(&held)["spec"]["minAvailable"], 3);
     }
 
     #[test]

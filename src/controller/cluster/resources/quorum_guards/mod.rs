@@ -48,15 +48,6 @@ pub(super) async fn apply(
             Some((member.spec.node_name.clone(), member.spec.seat.as_ref()?.probe_port.into()))
         })
         .collect();
-    // A new set of nodes replaces every guard. Meanwhile the larger set allows no more evictions, because
-    // the guard of a removed member is not ready.
-    let is_covered = |last: &Applied<Guards>| {
-        let last = &last.value.nodes;
-        nodes.len() < last.len() && nodes.keys().all(|node| last.contains_key(node))
-    };
-    if view.status.is_changing(view.now) && published.guards.as_ref().is_some_and(is_covered) {
-        return;
-    }
     place(context, view, published, reported, nodes).await;
 }
 
@@ -88,7 +79,17 @@ async fn sync(
     nodes: Placement,
 ) -> Result<()> {
     let Some(image) = own_image(context, published).await? else { return Ok(()) };
+    // A new set of nodes replaces every guard, so a smaller one waits for the end of the change.
+    let is_more = |last: &&Placement| {
+        nodes.len() < last.len()
+            && !nodes.is_empty()
+            && nodes.keys().all(|it| last.contains_key(it))
+    };
+    let held = published.guards.as_ref().map(|last| &last.value.nodes).filter(is_more);
+    let held = held.filter(|_| view.status.is_changing(view.now)).cloned();
+    let (is_held, nodes) = (held.is_some(), held.unwrap_or(nodes));
     let wanted = Guards {
+        is_held,
         cluster: view.name(),
         taints: custom_taints(view, &nodes),
         is_frozen: nodes.keys().any(|node| view.is_cordoned(node)),
