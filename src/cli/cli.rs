@@ -70,12 +70,12 @@ pub enum Command {
     #[allow(missing_docs)]
     Doctor(Box<DoctorArgs>),
     #[allow(missing_docs)]
-    #[command(mut_arg("set", settings::checked))]
+    #[command(mut_args(settings::checked))]
     Install(Box<InstallArgs>),
     #[allow(missing_docs)]
     Uninstall(UninstallArgs),
     #[allow(missing_docs)]
-    #[command(mut_arg("set", settings::checked))]
+    #[command(mut_args(settings::checked))]
     Adopt(Box<AdoptArgs>),
     #[allow(missing_docs)]
     Release(ReleaseArgs),

@@ -21,9 +21,9 @@ enum SettingError {
     Invalid { key: String, cause: String },
 }
 
-/// Gives `--set` the parser that checks.
-pub(crate) fn checked(set: Arg) -> Arg {
-    set.value_parser(parse)
+/// Gives `--set` the parser that checks, and leaves other flags as they are.
+pub(crate) fn checked(flag: Arg) -> Arg {
+    if flag.get_id() == "set" { flag.value_parser(parse) } else { flag }
 }
 
 fn parse(text: &str) -> Result<(String, String), SettingError> {
