@@ -22,8 +22,7 @@ slow='test(/^(inputs::(commands|objects)|install::(uninstall|upgrade)|witness::l
     | test(/^keeper::storage::a_real_database|^relay::clients::a_relay_takes_more/)'
 integration="(binary(integration) | test(/real_etcd/)) - ($variants) - ($slow)"
 scenarios='binary(e2e) & test(/^journey::|^kubeadm::.*one_node_is_checked/)'
-# The tests that read stored formats, relay or diagnose through the binary, which OPERATOR can replace. Under qemu a process's
-# executable is the emulator, so nothing that copies it is among them.
+# The tests that read stored formats, relay or diagnose through the binary, which OPERATOR can replace.
 of_the_binary='test(/^(backup::released|golden::output|history::(commands|page_sizes)|recover::inspect|salvage::commands)::/)
     | test(/^(relay::(local|streams|tls|writes)|doctor::(damage|discovery|identity|node|usage))::/)'
 
