@@ -5,11 +5,17 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use etcd_operator_agent as agent;
 use etcd_operator_client::process;
+use etcd_operator_command::help::{self, Group};
 use etcd_operator_command::output::{Format, Output};
+pub use etcd_operator_command::runtime::{block_on, fail};
 use etcd_operator_command::usage;
 use etcd_operator_controller as controller;
 use etcd_operator_etcd::usage::Usage;
+use etcd_operator_install::kubeadm::adopt::{self, AdoptArgs};
+use etcd_operator_install::kubeadm::release::{self, ReleaseArgs};
+use etcd_operator_install::{self as install, InstallArgs, UninstallArgs};
 use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
+use etcd_operator_plugin::{self as plugin, KubectlArgs};
 
 use crate::completion::CompletionFlags;
 use crate::crds::CrdsFlags;
@@ -22,12 +28,6 @@ use crate::recover::RecoverArgs;
 use crate::relay::RelayArgs;
 use crate::settings;
 use crate::snapshot::SnapshotArgs;
-use etcd_operator_command::help::{self, Group};
-pub use etcd_operator_command::runtime::{block_on, fail};
-use etcd_operator_install::kubeadm::adopt::{self, AdoptArgs};
-use etcd_operator_install::kubeadm::release::{self, ReleaseArgs};
-use etcd_operator_install::{self as install, InstallArgs, UninstallArgs};
-use etcd_operator_plugin::{self as plugin, KubectlArgs};
 
 /// Self-hosted etcd for Kubernetes.
 #[derive(Parser)]

@@ -4,7 +4,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-
 use etcd_operator_command::runtime::fail;
 
 /// Flags of `crds`.

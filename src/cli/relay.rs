@@ -12,16 +12,15 @@ use etcd_operator_agent::{AgentArgs, Problem};
 use etcd_operator_api::validate::is_name;
 use etcd_operator_client::clock;
 use etcd_operator_client::process::start_logging;
+use etcd_operator_command::output::outln;
+use etcd_operator_command::runtime;
 use etcd_operator_node::files::write_text;
 use etcd_operator_pki::{self as pki, Ca, Names, PkiError, Usage};
+use etcd_operator_recover::target::host_name;
 use etcd_operator_relay::files::{Config, FORMAT, Paths};
 use etcd_operator_relay::process::{self, RelayError, WorkerArgs};
 use etcd_operator_relay::{DEFAULT_PORT, url};
 use etcd_operator_types::url::{canonical, strict_address};
-
-use etcd_operator_command::output::outln;
-use etcd_operator_command::runtime;
-use etcd_operator_recover::target::host_name;
 
 /// `etcd-operator relay …`.
 #[derive(Args)]

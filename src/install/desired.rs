@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_command::mode::Mode;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::ResourceExt as _;
 use serde_json::Value;
@@ -21,7 +22,6 @@ use super::paths::{Mount, NodePath};
 use super::settings::{
     self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings,
 };
-use etcd_operator_command::mode::Mode;
 
 const DEFAULT_ETCD_REPOSITORY: &str = etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 

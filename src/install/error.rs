@@ -1,7 +1,6 @@
 //! Why `install` or `uninstall` failed, and the exit code for it.
 
 use etcd_operator_client::ClientError;
-
 use etcd_operator_command::api_error::describe;
 use etcd_operator_command::runtime::CommandError;
 

@@ -1,6 +1,8 @@
 //! What is in the cluster already. An installation is read from its objects and not from a record
 //! of its own, so one that was made with `kubectl apply -k` or edited by hand is understood too.
 
+pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_command::mode::Mode;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Client};
@@ -14,9 +16,6 @@ use super::names::{
 };
 use super::objects::{Id, get, list, name, text};
 use super::settings::Settings;
-use etcd_operator_command::mode::Mode;
-
-pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 
 #[derive(Debug, Default)]
 pub(crate) struct Installed {

@@ -5,12 +5,12 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use etcd_operator_command::mode::Mode;
 use etcd_operator_node::kubeadm::Member;
 use serde_json::{Value, json};
 
 use super::names::{MOUNTS, VOLUMES};
 use super::objects::{items, set, text};
-use etcd_operator_command::mode::Mode;
 
 /// The names of the agent's volumes start with these.
 const KUBEADM_PKI: &str = "kubeadm-pki";

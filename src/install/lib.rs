@@ -28,20 +28,19 @@ pub mod uninstall;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
-use kube::Client;
-use serde_json::Value;
-
 use args::{DryRun, Output};
 pub use args::{InstallArgs, is_label};
 use ca::CaPair;
 use desired::Desired;
 pub use error::FlagError;
 use error::InstallError;
+use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_command::output::{count, errln, say};
 use etcd_operator_command::runtime;
 use installed::Installed;
+use kube::Client;
 use objects::{Changes, Id};
+use serde_json::Value;
 pub use settings::{own_flag, parse_assignment};
 pub use uninstall::UninstallArgs;
 

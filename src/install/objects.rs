@@ -4,6 +4,8 @@
 use std::fmt;
 use std::time::Duration;
 
+use etcd_operator_command::api_error::{describe, is_database_full};
+use etcd_operator_command::progress::Follower;
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
 };
@@ -11,8 +13,6 @@ use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
-use etcd_operator_command::api_error::{describe, is_database_full};
-use etcd_operator_command::progress::Follower;
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
 /// How long to retry a request that the API server asks to repeat later.

@@ -3,12 +3,11 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::error::FlagError;
-
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use super::args::InstallArgs;
+use super::error::FlagError;
 use super::kubeadm_dirs::uses_data_root;
 use super::names::{ARGS, ENV, MOUNTS, VOLUMES};
 use super::objects::{named, strings, text};

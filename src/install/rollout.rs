@@ -4,6 +4,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_command::api_error::describe;
+use etcd_operator_command::events;
+use etcd_operator_command::output::{count, errln};
+use etcd_operator_command::pods::{self, COMPONENT_LABEL, node_of};
+use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -16,11 +21,6 @@ use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests;
 use super::names::{AGENT, CONTROLLER};
 use super::objects::{self, Id, items, text};
-use etcd_operator_command::api_error::describe;
-use etcd_operator_command::events;
-use etcd_operator_command::output::{count, errln};
-use etcd_operator_command::pods::{self, COMPONENT_LABEL, node_of};
-use etcd_operator_command::progress::Follower;
 
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);

@@ -4,6 +4,9 @@ use std::process::ExitCode;
 
 use clap::Args;
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::{count, say};
+use etcd_operator_command::runtime;
 use etcd_operator_types::names::LEASE;
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
@@ -14,9 +17,6 @@ use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, GROUP};
 use super::objects::{self, Id, items, name, strings, text};
-use etcd_operator_command::mode::Mode;
-use etcd_operator_command::output::{count, say};
-use etcd_operator_command::runtime;
 
 /// Remove the operator
 ///

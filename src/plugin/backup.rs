@@ -8,6 +8,9 @@ use etcd_operator_api::backup::{Copy, Recording};
 use etcd_operator_api::{EtcdBackup, EtcdBackupSpec, EtcdCluster};
 use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
 use etcd_operator_client::clock;
+use etcd_operator_command::default_backup;
+use etcd_operator_command::links::BACKUP;
+use etcd_operator_command::output::{Format, Output, errln, print, size, table};
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -21,9 +24,6 @@ use super::recorders::{self, Agents};
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
-use etcd_operator_command::default_backup;
-use etcd_operator_command::links::BACKUP;
-use etcd_operator_command::output::{Format, Output, errln, print, size, table};
 
 #[derive(Args)]
 pub(crate) struct Take {

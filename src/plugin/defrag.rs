@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::{Defragment, MemberRole, MemberState};
+use etcd_operator_command::output::{Format, errln};
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::DEFRAGMENT;
 use k8s_openapi::api::events::v1::Event;
@@ -17,7 +18,6 @@ use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, follow};
 use super::{lease, members};
-use etcd_operator_command::output::{Format, errln};
 
 /// The status does not report these conditions, so the command states them.
 const PRECONDITIONS: &str =

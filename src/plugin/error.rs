@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use etcd_operator_client::ClientError;
-
 use etcd_operator_command::links::{self, QUORUM_LOST, RESTORE, RUNBOOKS, SECURITY};
 use etcd_operator_command::runtime::CommandError;
 

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use etcd_operator_command::output::say;
 use etcd_operator_types::Timestamp;
 use serde::Serialize;
 
 use super::error::KubectlError;
-use etcd_operator_command::output::say;
 
 pub(crate) fn print_json(value: &impl Serialize) -> Result<(), KubectlError> {
     say!("{}", serde_json::to_string_pretty(value)?);

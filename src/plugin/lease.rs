@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_command::output::errln;
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::coordination::v1::Lease;
@@ -11,7 +12,6 @@ use k8s_openapi::api::coordination::v1::Lease;
 use super::error::KubectlError;
 use super::format::coarse_duration;
 use super::session::Session;
-use etcd_operator_command::output::errln;
 
 /// The controller renews the Lease every 2 s.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -26,7 +26,6 @@ mod wait;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-
 use error::KubectlError;
 use etcd_operator_command::runtime;
 pub use program::{is_called_by_kubectl, run_program, with_help};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_client::clock;
+use etcd_operator_command::output::{Format, Output, errln, print, table};
 use etcd_operator_types::Timestamp;
 
 use super::error::KubectlError;
@@ -12,7 +13,6 @@ use super::format::{age, print_json};
 use super::lease::{self, NO_LEADER_ALERT};
 use super::session::Session;
 use super::verdict::Verdict;
-use etcd_operator_command::output::{Format, Output, errln, print, table};
 
 #[derive(Args)]
 pub(crate) struct Members {

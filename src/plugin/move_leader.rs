@@ -6,6 +6,7 @@ use clap::Args;
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::MemberRole;
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_command::output::errln;
 use etcd_operator_types::names::LEADER;
 use kube::ResourceExt;
 
@@ -14,7 +15,6 @@ use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, follow};
-use etcd_operator_command::output::errln;
 
 /// How long to retry removing the annotation. etcd may be electing a leader.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(60);

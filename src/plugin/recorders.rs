@@ -6,6 +6,8 @@
 use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::BackupReason;
 use etcd_operator_api::backup::Recording;
+use etcd_operator_command::api_error::describe;
+use etcd_operator_command::pods;
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
@@ -13,8 +15,6 @@ use kube::api::ListParams;
 use super::format::age;
 use super::lease::Leadership;
 use super::session::Session;
-use etcd_operator_command::api_error::describe;
-use etcd_operator_command::pods;
 
 /// The reason of a copy whose recorder may or may not run.
 const UNKNOWN: &str = "RecorderUnknown";

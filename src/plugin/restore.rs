@@ -11,6 +11,9 @@ use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
 use etcd_operator_backup::history::{Moment, check_reported, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::errln;
 use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
@@ -20,9 +23,6 @@ use super::format::{age, name_suffix};
 use super::session::Session;
 use super::verdict::Verdict;
 use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::moment::To;
-use etcd_operator_command::output::errln;
 
 /// The keeper raises the revision by a billion in a restore. Ordinary writes do not raise it by
 /// half of that within a day.

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use etcd_operator_backup::history::{Moment, Question, Span};
+use etcd_operator_command::moment::parse_moment;
+use etcd_operator_command::output::{confirm, errln, print, say};
 use etcd_operator_undo::diff::{self, Field};
 use etcd_operator_undo::json::text;
 use etcd_operator_undo::object::{
@@ -21,8 +23,6 @@ use super::past::target::{ObjectNamespace, Target};
 use super::past::{Interrupt, Past, Place, SourceFlags, failed, shown, start_of};
 use super::session::Session;
 use super::verdict::Verdict;
-use etcd_operator_command::moment::parse_moment;
-use etcd_operator_command::output::{confirm, errln, print, say};
 
 /// A controller may write the status between the read and the update.
 const ATTEMPTS: u32 = 5;

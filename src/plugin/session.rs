@@ -7,6 +7,7 @@ use clap::Args;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::retry::{is_slow, lacks_permission};
 use etcd_operator_client::{ApiServers, list};
+use etcd_operator_command::output::{errln, root_cause};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::NamespaceResourceScope;
 use kube::api::ListParams;
@@ -15,7 +16,6 @@ use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
 use super::error::KubectlError;
-use etcd_operator_command::output::{errln, root_cause};
 
 /// The default among several EtcdClusters: the Kubernetes datastore.
 const DEFAULT_CLUSTER: &str = "kube-etcd";

@@ -10,6 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
 use etcd_operator_client::clock;
+use etcd_operator_command::output::{errln, outln};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use kube::ResourceExt;
@@ -20,7 +21,6 @@ use super::error::KubectlError;
 use super::session::{Session, cluster_selector};
 use super::status;
 use super::verdict::Verdict;
-use etcd_operator_command::output::{errln, outln};
 
 /// How many of the last lines of each log are collected.
 const LOG_TAIL_LINES: i64 = 20_000;

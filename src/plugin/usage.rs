@@ -7,6 +7,9 @@ use std::process::Stdio;
 
 use clap::Args;
 use etcd_operator_api::cluster::MemberState;
+use etcd_operator_command::output::{Format, errln};
+use etcd_operator_command::pods::AGENTS;
+use etcd_operator_command::usage::show;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
@@ -14,9 +17,6 @@ use kube::api::ListParams;
 use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
-use etcd_operator_command::output::{Format, errln};
-use etcd_operator_command::pods::AGENTS;
-use etcd_operator_command::usage::show;
 
 #[derive(Args)]
 pub(crate) struct ShowUsage {

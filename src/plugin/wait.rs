@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::error::KubectlError;
 use etcd_operator_command::output::errln;
 use etcd_operator_command::progress::Follower;
+
+use super::error::KubectlError;
 
 /// Shown until an object has a status.
 pub(crate) const WAITING_FOR_CONTROLLER: &str =

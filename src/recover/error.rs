@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use etcd_operator_agent::WrongBackup;
 use etcd_operator_backup::UnpackError;
+use etcd_operator_command::links::{ADDRESSES_CHANGED, ALL_MACHINES_LOST, DAMAGED_DATA};
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_node::disk::ArchiveError;
 use etcd_operator_node::files::ReadError;
@@ -14,7 +15,6 @@ use etcd_operator_node::recover::BackupVersionError;
 use etcd_operator_pki::PkiError;
 
 use crate::secret::SecretError;
-use etcd_operator_command::links::{ADDRESSES_CHANGED, ALL_MACHINES_LOST, DAMAGED_DATA};
 
 /// Why a node cannot be inspected or recovered, or why a recovery did not complete.
 #[derive(Debug, thiserror::Error)]

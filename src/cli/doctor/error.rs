@@ -3,9 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
-use etcd_operator_doctor::{AccessError, RepairError, SalvageError};
-
 use etcd_operator_command::runtime::CommandError;
+use etcd_operator_doctor::{AccessError, RepairError, SalvageError};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DoctorError {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, Request, SpaceCheck as _, SpaceError, Store, take};
 use etcd_operator_client::{clock, unique_id};
+use etcd_operator_command::output::{confirm, errln, printable};
 use etcd_operator_doctor::{Console, Doctor, Repairs, WORK_TIMEOUT};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_plan::diagnosis::repair::refusal;
@@ -15,7 +16,6 @@ use etcd_operator_types::MemberId;
 
 use super::error::DoctorError;
 use crate::snapshot::with_bar;
-use etcd_operator_command::output::{confirm, errln, printable};
 
 #[derive(Args)]
 #[command(next_help_heading = "Repairs")]

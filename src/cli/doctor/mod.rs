@@ -10,6 +10,8 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
+use etcd_operator_command::output::{Output, say};
+use etcd_operator_command::runtime;
 use etcd_operator_doctor::Doctor;
 use etcd_operator_plan::diagnosis::Verdict;
 
@@ -17,8 +19,6 @@ use self::error::DoctorError;
 use self::fix::FixFlags;
 use self::screen::Report;
 use crate::etcdctl::EtcdctlFlags;
-use etcd_operator_command::output::{Output, say};
-use etcd_operator_command::runtime;
 
 const UNHEALTHY: u8 = 3;
 

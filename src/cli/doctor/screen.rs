@@ -2,14 +2,13 @@
 
 use std::io::{IsTerminal as _, Write as _};
 
+use etcd_operator_command::output::{Color, Output, Theme, count, one_line, printable, say, table};
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{
     Check, Facts, Finding, Member, Outcome, Severity, Verdict, checks, diagnose,
 };
 use etcd_operator_types::Bytes;
 use serde_json::{Value, json};
-
-use etcd_operator_command::output::{Color, Output, Theme, count, one_line, printable, say, table};
 
 const WIDTH: usize = 100;
 

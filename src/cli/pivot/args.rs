@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use etcd_operator_api::cluster::default_version;
 use etcd_operator_client::{ApiServers, ClientError, ClientOptions};
+use etcd_operator_command::default_backup::DefaultBackup;
+use etcd_operator_install::is_label;
 use etcd_operator_types::EtcdVersion;
 use etcd_operator_types::url::strict_address;
 
 use super::error::PivotError;
 use super::stage::Goal;
 use crate::flags::ApiFlags;
-use etcd_operator_command::default_backup::DefaultBackup;
-use etcd_operator_install::is_label;
 
 /// Flags of `pivot`.
 #[derive(Args, Clone, Debug)]

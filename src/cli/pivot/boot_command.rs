@@ -7,11 +7,11 @@ use std::process::{ExitStatus, Stdio};
 use std::sync::Arc;
 
 use etcd_operator_client::clock;
+use etcd_operator_command::progress::screen::Screen;
 use etcd_operator_install::boot_stopper::{BootCommand, BootCommandError, CALL_TIMEOUT, Verb};
 use futures::future::BoxFuture;
 
 use super::error::PivotError;
-use etcd_operator_command::progress::screen::Screen;
 
 /// Why a call of the program failed.
 #[derive(Debug, thiserror::Error)]

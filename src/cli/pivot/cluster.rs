@@ -8,6 +8,8 @@ use etcd_operator_api::cluster::{
     default_version,
 };
 use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_command::progress::Follower;
+use etcd_operator_install::boot_stopper::is_boot_removed;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
 use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
@@ -17,8 +19,6 @@ use serde_json::{Value, json};
 use super::args::PivotArgs;
 use super::error::PivotError;
 use super::outcome::{Outcome, is_boot_stopped};
-use etcd_operator_command::progress::Follower;
-use etcd_operator_install::boot_stopper::is_boot_removed;
 
 /// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::stage::Stage;
-use super::view::{BOOT, Member, Membership, View};
 use etcd_operator_command::output::{duration, one_line};
 use etcd_operator_command::progress::checklist::{Notice, NoticeKind};
+
+use super::stage::Stage;
+use super::view::{BOOT, Member, Membership, View};
 
 /// A notice whose text keeps changing, as with a count in it, is logged at most this often.
 const NOTICE_REPEATS_AFTER: Duration = Duration::from_secs(30);

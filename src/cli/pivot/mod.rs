@@ -22,18 +22,17 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_api::{EtcdCluster, EtcdMember};
-use etcd_operator_client::clock;
-use etcd_operator_client::process::shutdown_signal;
-use kube::{Api, Client};
-
 pub use args::PivotArgs;
 use boot_command::Program;
 use error::PivotError;
+use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_client::clock;
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::pods;
 use etcd_operator_command::progress::screen::{Screen, redraw};
 use etcd_operator_command::runtime;
 use etcd_operator_install::boot_stopper::BootStopper;
+use kube::{Api, Client};
 use outcome::Outcome;
 use reporter::Reporter;
 use stage::Goal;

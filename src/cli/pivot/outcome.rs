@@ -6,11 +6,11 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::EtcdClusterStatus;
 use etcd_operator_api::condition::{ConditionReason, ConditionType, is_true};
 use etcd_operator_client::clock;
+use etcd_operator_command::progress::BlockTimer;
 use etcd_operator_install::boot_stopper::is_boot_removed;
 use etcd_operator_types::{HoldReason, PivotPhase};
 
 use super::stage::Goal;
-use etcd_operator_command::progress::BlockTimer;
 
 /// The outcome of the command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -153,9 +153,10 @@ pub(super) fn is_boot_stopped(cluster: &EtcdCluster) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use etcd_operator_api::cluster::PivotStatus;
     use etcd_operator_api::condition::Condition;
+
+    use super::*;
 
     const REMOVED: Option<&str> = Some("t");
 

@@ -6,6 +6,8 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_command::output::{outln, table};
+use etcd_operator_command::progress::screen::Screen;
 use serde_json::{Value, json};
 
 use super::args::{Output, PivotArgs};
@@ -14,8 +16,6 @@ use super::log::{Log, log_line};
 use super::outcome::Outcome;
 use super::summary;
 use super::view::View;
-use etcd_operator_command::output::{outln, table};
-use etcd_operator_command::progress::screen::Screen;
 
 /// How often an unchanged JSON object or note is repeated.
 const REPEAT_AFTER: Duration = Duration::from_secs(15);

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use etcd_operator_command::output::duration;
 use serde_json::{Value, json};
 
 use super::args::PivotArgs;
 use super::outcome::Outcome;
 use super::stage::Goal;
-use etcd_operator_command::output::duration;
 
 /// What the command is about to do.
 pub(super) fn heading(args: &PivotArgs) -> String {

@@ -1,14 +1,14 @@
 //! What `pivot` shows for sequences of EtcdCluster and EtcdMember objects.
 
 use clap::{Args as _, Command, FromArgMatches as _};
+use etcd_operator_command::output::Theme;
+use etcd_operator_command::progress::checklist::Frame;
 use serde_json::{Value, json};
 
 use super::log::Log;
 use super::stage::Goal;
 use super::view::View;
 use super::*;
-use etcd_operator_command::output::Theme;
-use etcd_operator_command::progress::checklist::Frame;
 
 /// From this second on, the status has this phase, this reason and these members.
 ///

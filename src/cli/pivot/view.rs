@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterStatus, MemberRole};
 use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_command::output::duration;
+use etcd_operator_command::progress::checklist::{Checklist, Frame, Mark, Notice, NoticeKind};
 use etcd_operator_types::{PivotPhase, WaitFor};
 
 use super::stage::{Goal, Stage};
-use etcd_operator_command::output::duration;
-use etcd_operator_command::progress::checklist::{Checklist, Frame, Mark, Notice, NoticeKind};
 
 /// A request may fail while etcd changes its leader. The API must be unreachable this long to be
 /// reported.

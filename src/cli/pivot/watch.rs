@@ -7,14 +7,14 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::{EtcdMember, boot_name};
 use etcd_operator_client::clock;
+use etcd_operator_command::progress::Follower;
+use etcd_operator_install::boot_stopper::is_boot_removed;
+use etcd_operator_install::boot_stopper::{self, BootStopper};
 use kube::Api;
 
 use super::args::PivotArgs;
 use super::outcome::{Outcome, OutcomeTracker};
 use super::reporter::Reporter;
-use etcd_operator_command::progress::Follower;
-use etcd_operator_install::boot_stopper::is_boot_removed;
-use etcd_operator_install::boot_stopper::{self, BootStopper};
 
 /// How often the status is read.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

@@ -3,11 +3,10 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
-use etcd_operator_node::files::sync_parent;
-
 use etcd_operator_command::output::outln;
 use etcd_operator_command::progress::Follower;
+use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
+use etcd_operator_node::files::sync_parent;
 use etcd_operator_recover::error::RecoverError;
 use etcd_operator_recover::target::keeper_state;
 

@@ -7,20 +7,20 @@ use clap::Args;
 use etcd_operator_backup::history::Catalog;
 use etcd_operator_backup::{Store, remove_partial};
 use etcd_operator_client::clock;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::output::{outln, printable};
 use etcd_operator_node::contract::{Paths, Source};
+use etcd_operator_plan::survivor::next_lineage;
+use etcd_operator_recover::collect::collect;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::{check_others_gone, check_quorum_lost, check_space};
+use etcd_operator_recover::target::Target;
 use etcd_operator_salvage::{Error, Input, Report as Salvaged, salvage};
 use etcd_operator_types::inspection::Report;
 
 use super::from_snapshot::{check_staged, prepare_directory};
 use super::request::{RebuildFlags, Request};
 use crate::snapshot::unpack_newest;
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::output::{outln, printable};
-use etcd_operator_plan::survivor::next_lineage;
-use etcd_operator_recover::collect::collect;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::preconditions::{check_others_gone, check_quorum_lost, check_space};
-use etcd_operator_recover::target::Target;
 
 /// A keeper that finds no damage in the database tries etcd again and again, each time briefly.
 const LOCK_ATTEMPTS: u32 = 30;

@@ -10,17 +10,12 @@ use etcd_operator_backup::{
     DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, remove_partial,
     write_plain,
 };
-use etcd_operator_node::contract::{Paths, Source};
-use etcd_operator_node::files;
-use etcd_operator_node::recover::check_backup_version;
-use etcd_operator_types::inspection::Report;
-
-use super::mode;
-use super::request::{RebuildFlags, Request};
-use crate::snapshot::walk;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::outln;
+use etcd_operator_node::contract::{Paths, Source};
+use etcd_operator_node::files;
+use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_plan::survivor::next_lineage;
 use etcd_operator_recover::collect::collect;
 use etcd_operator_recover::error::RecoverError;
@@ -28,6 +23,11 @@ use etcd_operator_recover::preconditions::{
     DB_COPIES, check_others_gone, check_others_stopped, check_quorum_lost, check_space,
 };
 use etcd_operator_recover::target::Target;
+use etcd_operator_types::inspection::Report;
+
+use super::mode;
+use super::request::{RebuildFlags, Request};
+use crate::snapshot::walk;
 
 /// The size of a segment of etcd's log. etcd does not start without space for one.
 const WAL_SEGMENT_BYTES: u64 = 64 << 20;

@@ -3,19 +3,19 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use etcd_operator_command::output::outln;
 use etcd_operator_node::contract::Source;
 use etcd_operator_node::disk;
 use etcd_operator_plan::survivor::compare;
-use etcd_operator_types::inspection::Report;
-
-use super::request::{RebuildFlags, Request};
-use etcd_operator_command::output::outln;
 use etcd_operator_plan::survivor::next_lineage;
 use etcd_operator_recover::collect::collect;
 use etcd_operator_recover::error::RecoverError;
 use etcd_operator_recover::preconditions::{check_others_gone, check_quorum_lost, check_space};
 use etcd_operator_recover::report::read_reports;
 use etcd_operator_recover::target::Target;
+use etcd_operator_types::inspection::Report;
+
+use super::request::{RebuildFlags, Request};
 
 #[derive(Args)]
 pub(super) struct FromSurvivor {

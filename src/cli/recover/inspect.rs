@@ -4,16 +4,15 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use etcd_operator_plan::survivor::compare;
-use etcd_operator_types::inspection::{Data, Report};
-
 use etcd_operator_command::output::{Format, Output, outln, table};
 use etcd_operator_command::runtime::{block_on, fail};
+use etcd_operator_plan::survivor::compare;
 use etcd_operator_recover::certificates;
 use etcd_operator_recover::collect::collect;
 use etcd_operator_recover::error::RecoverError;
 use etcd_operator_recover::report::read_reports;
 use etcd_operator_recover::target::Target;
+use etcd_operator_types::inspection::{Data, Report};
 
 #[derive(Args)]
 pub(super) struct Inspect {

@@ -16,10 +16,10 @@ mod status;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-
-use crate::snapshot::SnapshotError;
 use etcd_operator_command::runtime::{block_on, exit_code};
 use etcd_operator_recover::error::RecoverError;
+
+use crate::snapshot::SnapshotError;
 
 /// `etcd-operator recover …`.
 #[derive(Args)]

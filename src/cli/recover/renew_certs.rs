@@ -6,21 +6,21 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_client::clock;
+use etcd_operator_command::output::outln;
 use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
-use etcd_operator_types::Timestamp;
-use etcd_operator_types::url::strict_address;
-use rcgen::{CertificateParams, KeyPair};
-
-use super::mode;
-use etcd_operator_command::output::outln;
 use etcd_operator_recover::certificates::{CA, LEAVES, check, expiry};
 use etcd_operator_recover::collect::DB_FILE;
 use etcd_operator_recover::error::RecoverError;
 use etcd_operator_recover::secret;
 use etcd_operator_recover::target::{Target, keeper_state};
+use etcd_operator_types::Timestamp;
+use etcd_operator_types::url::strict_address;
+use rcgen::{CertificateParams, KeyPair};
+
+use super::mode;
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
     cluster has quorum, only while all other members are healthy: crictl stop $(crictl ps -q --name \

@@ -2,18 +2,18 @@
 
 use clap::Args;
 use etcd_operator_client::{clock, unique_id};
+use etcd_operator_command::output::outln;
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{FORMAT, Paths, Recovery, Source};
 use etcd_operator_node::files::{read, write};
 use etcd_operator_node::{ARCHIVE_LIMIT, disk};
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::preconditions::check_recovered_once;
+use etcd_operator_recover::target::keeper_state;
 use etcd_operator_types::inspection::Report;
 
 use super::follow::follow;
 use super::mode::keeper_runs_member;
-use etcd_operator_command::output::outln;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::preconditions::check_recovered_once;
-use etcd_operator_recover::target::keeper_state;
 
 /// The flags of the commands that rebuild the cluster.
 #[derive(Args)]

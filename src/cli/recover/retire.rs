@@ -1,13 +1,13 @@
 //! `recover retire`: fences this node's member.
 
 use clap::Args;
-
-use super::request::Request;
 use etcd_operator_command::output::outln;
 use etcd_operator_recover::collect::collect;
 use etcd_operator_recover::error::RecoverError;
 use etcd_operator_recover::preconditions::check_quorum_lost;
 use etcd_operator_recover::target::Target;
+
+use super::request::Request;
 
 #[derive(Args)]
 pub(super) struct Retire {

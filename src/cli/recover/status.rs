@@ -4,16 +4,16 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_client::clock;
+use etcd_operator_command::output::{Format, Output, outln};
 use etcd_operator_node::contract::{Recovery, RecoveryStep, State};
 use etcd_operator_node::files::read;
+use etcd_operator_recover::certificates;
+use etcd_operator_recover::error::RecoverError;
+use etcd_operator_recover::target::{Target, keeper_state};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::follow::{describe, follow, is_recorded, wait_until_serving};
-use etcd_operator_command::output::{Format, Output, outln};
-use etcd_operator_recover::certificates;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::target::{Target, keeper_state};
 
 #[derive(Args)]
 pub(super) struct Resume {

@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, counted, write_plain};
-
-use super::error::SnapshotError;
-use super::read::{open, parent, with_bar};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::outln;
+
+use super::error::SnapshotError;
+use super::read::{open, parent, with_bar};
 
 /// Enough free space for the next log segment of an etcd on the same disk.
 pub(super) const RESERVE_BYTES: u64 = 128 << 20;

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use clap::Args;
 use etcd_operator_backup::Store;
 use etcd_operator_backup::history::{Catalog, local_zone};
+use etcd_operator_command::moment::warn;
+use etcd_operator_command::output::{Format, errln};
 
 use super::error::SnapshotError;
 use super::rows::{Row, print};
-use etcd_operator_command::moment::warn;
-use etcd_operator_command::output::{Format, errln};
 
 #[derive(Args)]
 pub(super) struct List {

@@ -15,11 +15,11 @@ mod verify;
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use etcd_operator_command::runtime::{block_on, command};
 
 pub(crate) use self::error::SnapshotError;
 pub(crate) use self::read::{walk, with_bar};
 pub(crate) use self::salvage::unpack_newest;
-use etcd_operator_command::runtime::{block_on, command};
 
 /// `etcd-operator snapshot …`.
 #[derive(Args)]

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use etcd_operator_backup::{Manifest, Progress, Stage, Transfer, manifest_beside};
 use etcd_operator_client::clock;
+use etcd_operator_command::output::{size, style};
 use etcd_operator_etcd::db::Db;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 use tokio::fs::File;
 
 use super::error::SnapshotError;
-use etcd_operator_command::output::{size, style};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, counted, unpack};
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::To;
+use etcd_operator_command::output::{errln, outln, size};
 use etcd_operator_etcd::db::{Db, DbError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
 use super::read::{open, parent, walk, with_bar};
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::moment::To;
-use etcd_operator_command::output::{errln, outln, size};
 
 #[derive(Args)]
 pub(super) struct Restore {

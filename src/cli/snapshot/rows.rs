@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use etcd_operator_backup::{Backup, Manifest, Verified};
-use serde_json::{Value, json};
-
 use etcd_operator_command::output::{Format, Output, outln, size, table};
+use serde_json::{Value, json};
 
 /// A backup or snapshot.
 pub(super) struct Row {

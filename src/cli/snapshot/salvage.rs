@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use etcd_operator_backup::history::{Moment, extract, local_zone};
 use etcd_operator_backup::{DiskReserve, Identities, Store, make_plain};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::links::DAMAGED_DATA;
+use etcd_operator_command::output::{Format, Output, outln, printable};
 use etcd_operator_salvage::{Input, salvage};
 
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::parent;
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::links::DAMAGED_DATA;
-use etcd_operator_command::output::{Format, Output, outln, printable};
 
 const PARTIAL: u8 = 3;
 

@@ -9,6 +9,7 @@ use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State
 use etcd_operator_backup::{Backup, DiskReserve, Error, FailureReason, Request, Store, take};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
+use etcd_operator_command::output::{Format, errln};
 use etcd_operator_doctor::Access;
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use futures::FutureExt as _;
@@ -18,7 +19,6 @@ use super::error::SnapshotError;
 use super::read::with_bar;
 use super::rows::{Row, print};
 use crate::etcdctl::EtcdctlFlags;
-use etcd_operator_command::output::{Format, errln};
 
 /// Effectively no limit; the user can interrupt it.
 const TIMEOUT: Duration = Duration::from_secs(86_400);

@@ -6,15 +6,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_backup::{DiskReserve, Expected, counted, unpack, verify};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::output::Format;
+use etcd_operator_command::usage::show;
 use etcd_operator_etcd::usage::Usage;
 use tokio::io::AsyncWriteExt as _;
 
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::{open, with_bar};
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::output::Format;
-use etcd_operator_command::usage::show;
 
 /// How files that zstd, gzip and age have written begin.
 pub(super) const PACKED: [[u8; 2]; 3] = [[0x28, 0xb5], [0x1f, 0x8b], *b"ag"];

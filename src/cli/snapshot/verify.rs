@@ -10,6 +10,9 @@ use etcd_operator_backup::{
     DiskReserve, Expected, FailureReason, Identities, LARGEST_SNAPSHOT, SpaceCheck as _, Store,
     counted, digest, unpack, verify_up_to,
 };
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::moment::warn;
+use etcd_operator_command::output::{Format, errln};
 use tokio::io::AsyncWriteExt as _;
 
 use super::error::SnapshotError;
@@ -17,9 +20,6 @@ use super::get::RESERVE_BYTES;
 use super::read::{open, walk, with_bar};
 use super::rows::{Row, print};
 use super::usage::PACKED;
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::moment::warn;
-use etcd_operator_command::output::{Format, errln};
 
 #[derive(Args)]
 pub(super) struct Verify {

@@ -11,6 +11,10 @@ use etcd_operator_api::cluster::{
     AdoptionStatus, BackupEncryption, DEFAULT_CA_SECRET, EtcdClusterSpec, Kubeadm,
 };
 use etcd_operator_client::clock;
+use etcd_operator_command::default_backup::DefaultBackup;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::{count, errln, say};
+use etcd_operator_command::progress::Follower;
 use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::AdoptionPhase;
 use k8s_openapi::ByteString;
@@ -29,10 +33,6 @@ use crate::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::kubeadm_dirs::KubeadmDirs;
 use crate::objects::{self, text};
 use crate::{await_installed, ca, install, paths, settings};
-use etcd_operator_command::default_backup::DefaultBackup;
-use etcd_operator_command::mode::Mode;
-use etcd_operator_command::output::{count, errln, say};
-use etcd_operator_command::progress::Follower;
 
 const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
 /// How long a kubelet may take to create the mirror pod of a static pod that has changed.

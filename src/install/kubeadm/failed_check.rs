@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::AdoptionStatus;
+use etcd_operator_command::output::errln;
+use etcd_operator_command::progress::Follower;
 use etcd_operator_types::AdoptionPhase;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, ResourceExt as _};
@@ -11,8 +13,6 @@ use serde_json::json;
 
 use super::KubeadmError;
 use super::goal::NodeState;
-use etcd_operator_command::output::errln;
-use etcd_operator_command::progress::Follower;
 
 /// How long the kubelets may take to stop the pods.
 const TIMEOUT: Duration = Duration::from_secs(120);

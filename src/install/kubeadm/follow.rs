@@ -7,16 +7,16 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus, EtcdClusterStatus};
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::is_slow;
-use etcd_operator_types::HoldReason;
-use kube::{Api, ResourceExt as _};
-
-use super::goal::{Goal, NodeState, Stage};
-use super::{KubeadmError, has_failed};
 use etcd_operator_command::api_error::describe;
 use etcd_operator_command::output::say;
 use etcd_operator_command::progress::checklist::{Checklist, Frame, Notice};
 use etcd_operator_command::progress::screen::{Screen, redraw};
 use etcd_operator_command::progress::{BlockTimer, Follower};
+use etcd_operator_types::HoldReason;
+use kube::{Api, ResourceExt as _};
+
+use super::goal::{Goal, NodeState, Stage};
+use super::{KubeadmError, has_failed};
 
 /// How long a read may take, with its attempts at all API servers.
 const READ_TIMEOUT: Duration = Duration::from_secs(20);

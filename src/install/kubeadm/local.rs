@@ -6,13 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use etcd_operator_command::output::{errln, say};
 use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
-
-use etcd_operator_command::output::{errln, say};
 
 /// How long the keeper may take to give the member up, which includes its longest backoff. After
 /// that, removing its pod stops etcd.

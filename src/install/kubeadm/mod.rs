@@ -12,10 +12,10 @@ pub mod release;
 use std::process::ExitCode;
 
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_command::runtime::{self, CommandError};
 use etcd_operator_types::HoldReason;
 
 use crate::error::InstallError;
-use etcd_operator_command::runtime::{self, CommandError};
 
 const EXIT_CODES: &str = "Exit codes:
   0    Complete

@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_command::default_backup;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::{errln, say};
+use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
@@ -19,10 +23,6 @@ use crate::error::InstallError;
 use crate::installed::Installed;
 use crate::objects::{self, set, text};
 use crate::uninstall;
-use etcd_operator_command::default_backup;
-use etcd_operator_command::mode::Mode;
-use etcd_operator_command::output::{errln, say};
-use etcd_operator_command::progress::Follower;
 
 /// How long the kubelets may take to delete the mirror pods of the keepers.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -6,13 +6,13 @@ use std::os::unix::process::ExitStatusExt as _;
 use clap::Args;
 use etcd_operator_backup::history::{Moment, Question, local_zone};
 use etcd_operator_client::clock;
+use etcd_operator_command::moment::parse_moment;
+use etcd_operator_command::output::errln;
 
 use super::target::ObjectNamespace;
 use super::{Interrupt, Past, Place, SourceFlags, failed};
 use crate::error::KubectlError;
 use crate::session::Session;
-use etcd_operator_command::moment::parse_moment;
-use etcd_operator_command::output::errln;
 
 /// With these, Helm would bypass the kubeconfig, and show the present as the past.
 const OVERRIDES: [&str; 4] =

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use etcd_operator_backup::history::{Change, Moment, Question};
+use etcd_operator_command::output::{Format, Output, errln, print, table};
 use etcd_operator_undo::diff::{self, Field};
 use serde::Serialize;
 use serde_json::Value;
@@ -14,7 +15,6 @@ use crate::error::KubectlError;
 use crate::format::print_json;
 use crate::session::Session;
 use crate::verdict::Verdict;
-use etcd_operator_command::output::{Format, Output, errln, print, table};
 
 #[derive(Args)]
 pub(crate) struct History {

@@ -15,8 +15,10 @@ mod temporary;
 
 use std::path::PathBuf;
 
+use etcd_operator_backup::history::pod::USER;
 use etcd_operator_backup::history::{Answer, Moment, Question, local_zone};
 use etcd_operator_client::process::shutdown_signal;
+use etcd_operator_command::output::errln;
 use etcd_operator_types::Timestamp;
 use k8s_openapi::ByteString;
 use serde_json::json;
@@ -27,8 +29,6 @@ pub(crate) use self::place::{Place, SourceFlags};
 use self::temporary::Temporary;
 use super::error::KubectlError;
 use super::session::Session;
-use etcd_operator_backup::history::pod::USER;
-use etcd_operator_command::output::errln;
 
 /// The ports among which one is chosen in the node's network. They are below the node ports.
 const HOST_PORTS: std::ops::Range<u16> = 20_000..30_000;

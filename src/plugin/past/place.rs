@@ -4,7 +4,11 @@ use clap::Args;
 use etcd_operator_api::cluster::{BackupEncryption, CONTROL_PLANE_LABEL, MemberRole};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_backup::history::Moment;
+use etcd_operator_backup::history::pod::Source;
 use etcd_operator_backup::{Bucket, Identities};
+use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::errln;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Secret};
 use kube::api::ListParams;
@@ -14,10 +18,6 @@ use super::failed;
 use super::sources::{Sources, configure};
 use crate::error::KubectlError;
 use crate::session::Session;
-use etcd_operator_backup::history::pod::Source;
-use etcd_operator_command::identity::IdentityFlag;
-use etcd_operator_command::mode::Mode;
-use etcd_operator_command::output::errln;
 
 /// Where the past is read from.
 #[derive(Args)]

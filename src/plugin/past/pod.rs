@@ -6,13 +6,13 @@
 use std::path::Path;
 
 use etcd_operator_backup::history::Question;
+use etcd_operator_backup::history::pod::{Request, Source};
 use etcd_operator_client::unique_id;
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume, VolumeMount};
 use serde_json::{Value, json};
 
 use super::Place;
 use crate::error::KubectlError;
-use etcd_operator_backup::history::pod::{Request, Source};
 
 pub(super) const PREPARE: &str = "prepare";
 pub(super) const PORT: u16 = 6443;

@@ -2,6 +2,8 @@
 
 use clap::Args;
 use etcd_operator_backup::history::{Moment, Question, Span};
+use etcd_operator_command::moment::parse_moment;
+use etcd_operator_command::output::{Output, errln, say};
 use etcd_operator_undo::{Event, Kind, Pattern, Query, Selector, Summary, Verb};
 use serde::Serialize;
 
@@ -10,8 +12,6 @@ use crate::error::KubectlError;
 use crate::format::print_json;
 use crate::session::Session;
 use crate::verdict::Verdict;
-use etcd_operator_command::moment::parse_moment;
-use etcd_operator_command::output::{Output, errln, say};
 
 #[derive(Args)]
 pub(super) struct SummaryFlags {

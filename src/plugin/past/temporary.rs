@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_operator_backup::history::Question;
+use etcd_operator_backup::history::pod::{Prepared, USER};
 use etcd_operator_client::ApiServers;
+use etcd_operator_command::output::errln;
+use etcd_operator_command::progress::Follower;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use kube::Api;
@@ -18,9 +21,6 @@ use super::resources::{describe, is_of_webhook};
 use super::{Past, Place, failed, pod};
 use crate::error::KubectlError;
 use crate::session::Session;
-use etcd_operator_backup::history::pod::{Prepared, USER};
-use etcd_operator_command::output::errln;
-use etcd_operator_command::progress::Follower;
 
 /// It covers a database of several gigabytes.
 const START_TIMEOUT: Duration = Duration::from_secs(900);

@@ -11,8 +11,12 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_client::clock;
+use etcd_operator_command::default_backup;
+use etcd_operator_command::output::{Format, Output, print, printable};
+use etcd_operator_command::pods;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
+use overview::Observed;
 
 use super::error::KubectlError;
 use super::format::print_json;
@@ -20,10 +24,6 @@ use super::lease::{self, Leadership};
 use super::recorders::{self, Agents};
 use super::session::{Session, cluster_selector};
 use super::verdict::Verdict;
-use etcd_operator_command::default_backup;
-use etcd_operator_command::output::{Format, Output, print, printable};
-use etcd_operator_command::pods;
-use overview::Observed;
 
 /// How often `--watch` refreshes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);

@@ -8,6 +8,9 @@ use etcd_operator_api::condition::{Condition, ConditionType};
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_command::default_backup;
+use etcd_operator_command::links::BACKUP;
+use etcd_operator_command::mode::Mode;
 use etcd_operator_plan::diagnosis::node::{expires_soon, renewal};
 use etcd_operator_plan::diagnosis::{Signer, fixed_in};
 use etcd_operator_types::url::canonical;
@@ -16,9 +19,6 @@ use kube::ResourceExt as _;
 use serde::Serialize;
 
 use super::overview::Certificate;
-use etcd_operator_command::default_backup;
-use etcd_operator_command::links::BACKUP;
-use etcd_operator_command::mode::Mode;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Notice {

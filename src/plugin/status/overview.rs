@@ -8,6 +8,7 @@ use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole, MemberState, Piv
 use etcd_operator_api::condition::{Condition, ConditionReason, ConditionType, is_true};
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_command::mode::Mode;
 use etcd_operator_pki as pki;
 use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quorum_of};
 use kube::ResourceExt as _;
@@ -17,7 +18,6 @@ use super::notices::{self, Notice};
 use crate::lease::{Leadership, NO_LEADER_ALERT};
 use crate::recorders::{Agent, Agents};
 use crate::verdict::Verdict;
-use etcd_operator_command::mode::Mode;
 
 /// What was read from the API.
 pub(super) struct Observed {

@@ -1,5 +1,6 @@
 //! An overview as text: first the health and the next step, then the details. It does no IO.
 
+use etcd_operator_command::links;
 use etcd_operator_types::Timestamp;
 
 use super::notices::Notice;
@@ -8,7 +9,6 @@ use crate::format::{age, coarse_duration};
 use crate::lease::NO_LEADER_ALERT;
 use crate::members::member_table;
 use crate::verdict::Verdict;
-use etcd_operator_command::links;
 
 /// The whole screen, with a blank line between its sections.
 pub(super) fn screen(overview: &Overview, now: Timestamp) -> String {

@@ -3,6 +3,8 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use etcd_operator_command::output::{errln, say};
+use etcd_operator_command::progress::Follower;
 use etcd_operator_undo::json::{items, remove, set, text};
 use etcd_operator_undo::object::{
     CLAIM, JOB, STATEFUL_SET, is_deleted_with_claim, is_terminating, owners,
@@ -13,8 +15,6 @@ use serde_json::{Value, json};
 
 use super::plan::{Action, Step, difference};
 use crate::past::resources::{create, describe, discover, get, has_code, merge, unless_changed};
-use etcd_operator_command::output::{errln, say};
-use etcd_operator_command::progress::Follower;
 
 /// How long a webhook or a definition that is coming back may take to work.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);

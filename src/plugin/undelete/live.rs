@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use etcd_operator_command::output::{errln, say};
+use etcd_operator_command::progress::Follower;
 use etcd_operator_undo::json::{items, text};
 use etcd_operator_undo::object::{is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Key, Pattern, Query, Resource, encode};
@@ -13,8 +15,6 @@ use serde_json::{Value, json};
 
 use super::CONCURRENT_READS;
 use crate::past::resources::{get, merge};
-use etcd_operator_command::output::{errln, say};
-use etcd_operator_command::progress::Follower;
 
 /// Longer than the default grace period of the pods that a deletion waits for.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(60);

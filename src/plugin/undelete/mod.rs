@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use etcd_operator_backup::history::{Moment, Span};
+use etcd_operator_command::moment::parse_moment;
+use etcd_operator_command::output::{confirm, count, errln, print, say, table};
 use etcd_operator_undo::json::text;
 use etcd_operator_undo::{Deletion, Kind, Pattern, Query, Resource};
 use futures::{StreamExt as _, TryStreamExt as _};
@@ -24,8 +26,6 @@ use super::past::target::Objects;
 use super::past::{Place, SourceFlags, failed, shown};
 use super::session::Session;
 use super::verdict::Verdict;
-use etcd_operator_command::moment::parse_moment;
-use etcd_operator_command::output::{confirm, count, errln, print, say, table};
 
 /// So many objects are named in a sentence.
 const FEW: usize = 5;

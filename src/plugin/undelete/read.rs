@@ -1,6 +1,7 @@
 //! Reads the objects that a query means from the past.
 
 use etcd_operator_backup::history::{Question, Span};
+use etcd_operator_command::output::errln;
 use etcd_operator_undo::{
     Deletion, Kind, Meta, Object, Pattern, Query, Resource, Scope, Selection, classify, in_order,
     select,
@@ -12,7 +13,6 @@ use crate::error::KubectlError;
 use crate::past::resources::{Unreadable, discover, read_at};
 use crate::past::{Interrupt, Past, Place, failed, reaches, start_of};
 use crate::session::Session;
-use etcd_operator_command::output::errln;
 
 /// What the past has about a query.
 #[derive(Default)]
