@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_types::Timestamp;
+use etcd_operator_types::{Timestamp, quorum_of};
 
 use crate::{MemberId, Step};
 
@@ -75,7 +75,7 @@ impl Admission<'_> {
             // This is etcd's own rule, by which the newest of four or more voters need not count.
             Step::RemoveMember { member, .. } if responds(member) => {
                 let settled = self.connected.iter().filter(|(_, time)| *time >= CONNECTED);
-                all_for(CONNECTED) || settled.count() > 1 + self.voters.saturating_sub(1) / 2
+                all_for(CONNECTED) || settled.count() > quorum_of(self.voters.saturating_sub(1))
             }
             _ => true,
         }

@@ -1,5 +1,7 @@
 //! The status of an EtcdCluster.
 
+use std::time::Duration;
+
 use etcd_operator_types::{ClusterPhase, DefaultBackupPhase, PivotPhase, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -7,6 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::kubeadm::AdoptionStatus;
 use crate::condition::{Condition, ConditionType, is_true};
 use crate::restore::Restore;
+
+/// A change that takes longer may be stuck, so nothing waits for it any more.
+const LONGEST_CHANGE: Duration = Duration::from_secs(120);
 
 /// Observed state of the etcd cluster.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize, JsonSchema)]
@@ -111,15 +116,15 @@ impl EtcdClusterStatus {
         Some(self.default_backup.as_ref()?.parse().unwrap_or(DefaultBackupPhase::Created))
     }
 
-    /// Whether the operator is at work on a cluster that was ready until two minutes ago or later. What
-    /// follows the members waits for that, so that it changes once and takes no time from the work.
+    /// Whether a change is in progress that began less than two minutes ago. The quorum guards and
+    /// the recorders wait for its end, so that they change only once and do not slow it down.
     #[must_use]
     pub fn is_changing(&self, now: Timestamp) -> bool {
         let is_recent = |it: &Condition| {
             let since = Timestamp::parse(&it.last_transition_time).filter(|since| *since <= now);
             it.type_ == <&str>::from(ConditionType::Ready)
                 && it.status != "True"
-                && since.is_some_and(|since| now.since(since).as_secs() < 120)
+                && since.is_some_and(|since| now.since(since) < LONGEST_CHANGE)
         };
         is_true(&self.conditions, ConditionType::Progressing)
             && self.conditions.iter().any(is_recent)
@@ -283,7 +288,6 @@ pub struct Intent {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use super::*;
 
