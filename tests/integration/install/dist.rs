@@ -16,6 +16,7 @@ fn the_release_files_agree_with_each_other() {
     };
     dist("IMAGE=etcd-operator").fails(1, &["expected HOST/NAME:TAG"]);
     dist("DIST_BINARY=/bin/ls").fails(1, &["is not static"]);
+    dist("DIST_BINARY= ARCHS=riscv64").fails(1, &["ARCHS=riscv64", "amd64 and arm64"]);
     dist("DIST_URL=https://files.example/v1/").ok();
     let verified = shell.run("cd dist; sha256sum --check SHA256SUMS").ok();
     assert_eq!(
