@@ -127,9 +127,9 @@ bench-history: build build-release ## The cost of a continuous backup, and the r
 	@OPERATOR=$(RELEASE_BIN) ETCD_BIN=$$(tests/tools.sh etcd) \
 		cargo test --locked --workspace --test integration history::bench -- --ignored --nocapture --test-threads 1
 
-bench-usage: build ## `snapshot usage`, `snapshot salvage` and `doctor` on a large database; KEYS=1000000
+bench-usage: build-release ## `snapshot usage`, `snapshot salvage` and `doctor` on a large database; KEYS=1000000
 	@tests/packages.sh time
-	@OPERATOR=$(BUILT)/etcd-operator tests/bench/usage.sh
+	@OPERATOR=$(RELEASE_BIN) tests/bench/usage.sh
 
 bench-relay: build-release ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
 	@RELAY_BIN=$(RELEASE_BIN) tests/conformance/run.sh cost

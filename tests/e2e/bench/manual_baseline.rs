@@ -7,12 +7,12 @@ use std::time::{Duration, UNIX_EPOCH};
 use crate::support::Fixture;
 use crate::support::backups::until_nodes_record;
 use crate::support::load::Load;
-use crate::support::objects::{NAMESPACE, status};
+use crate::support::objects::status;
 use crate::support::seed_data;
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_witness::{Invariant, Verdict};
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 const LIMIT: Duration = Duration::from_secs(300);
 /// Writes per second through the API. At 50 of the 1,000, two cores cannot keep up with five
@@ -78,27 +78,6 @@ impl Actor {
         done.duration_since(started).try_into().expect("Ready has changed")
     }
 
-    /// Writes the database of a cluster that has had it for long, so that its backup is at rest.
-    fn fill(self, fixture: &Fixture, megabytes: usize) {
-        let suspend = |is_suspended: bool| {
-            let patch = json!({"spec": {"suspend": is_suspended}}).to_string();
-            let args =
-                ["patch", "etcdbackup/default", "-n", NAMESPACE, "--type=merge", "-p", &patch];
-            fixture.until("the backup is patched", LIMIT, || {
-                self == Actor::Manual || fixture.bed.kubectl(&args).is_ok()
-            });
-        };
-        suspend(true);
-        let first = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
-        seed_data::fill(fixture, &first, megabytes);
-        // The API server compacts within ten minutes. Without that, a survivor would read all the
-        // seed data as history for a watch (docs/design/etcd-behaviour.md).
-        let revision = fixture.endpoint_status(&first)["header"]["revision"].to_string();
-        let compact = ["compaction", "--physical", "--command-timeout=5m", &revision];
-        fixture.bed.etcdctl(&first, &compact).unwrap();
-        suspend(false);
-    }
-
     /// The folder of a member's data on a node's disk.
     fn data(self, fixture: &Fixture, node: &str) -> PathBuf {
         let folder = match self {
@@ -112,6 +91,16 @@ impl Actor {
             &format!("var/lib/etcd/{folder}/{member}"),
         )
     }
+}
+
+fn fill(fixture: &Fixture, megabytes: usize) {
+    let first = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
+    seed_data::fill(fixture, &first, megabytes);
+    // The API server compacts within ten minutes. Without that, a survivor would read all the seed
+    // data as history for a watch (docs/design/etcd-behaviour.md).
+    let revision = fixture.endpoint_status(&first)["header"]["revision"].to_string();
+    let compact = ["compaction", "--physical", "--command-timeout=5m", &revision];
+    fixture.bed.etcdctl(&first, &compact).unwrap();
 }
 
 fn wants_timeline() -> bool {
@@ -198,7 +187,7 @@ fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
     let timings = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(3);
         actor.pivot(&fixture, 3);
-        actor.fill(&fixture, 1_000);
+        fill(&fixture, 1_000);
         let leader = fixture.leader();
         let follower =
             ["cp1", "cp2", "cp3"].into_iter().find(|n| *n != leader).expect("a follower");
