@@ -158,10 +158,13 @@ struct CallError {
 
 impl From<tonic::Status> for CallError {
     fn from(status: tonic::Status) -> Self {
-        let cause = std::error::Error::source(&status)
-            .map(|e| format!(": {}", describe(e)))
-            .unwrap_or_default();
-        Self { kind: classify(&status), message: format!("{}{cause}", status.message()) }
+        let message = match std::error::Error::source(&status).map(describe) {
+            // tonic often takes its message from one of the causes.
+            Some(causes) if causes.contains(status.message()) => causes,
+            Some(causes) => format!("{}: {causes}", status.message()),
+            None => status.message().to_owned(),
+        };
+        Self { kind: classify(&status), message }
     }
 }
 

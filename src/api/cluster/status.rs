@@ -288,7 +288,6 @@ pub struct Intent {
 
 #[cfg(test)]
 mod tests {
-
     use super::*;
 
     #[test]

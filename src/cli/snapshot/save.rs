@@ -86,6 +86,8 @@ impl Save {
                     print(self.format, &[Row::of_backup(&self.dir, &backup)]);
                     return Ok(());
                 }
+                // It names the endpoint.
+                Err(Error::Etcd(error)) => failures.push(error.to_string()),
                 Err(error)
                     if matches!(
                         error.reason(),

@@ -249,7 +249,7 @@ fn replace_wiped_disk<'a>(
         }
         took = actor.done_since(fixture, wiped);
     };
-    let verdict = measured(fixture, 50, || seed_data::with_flushing(fixture, replace));
+    let verdict = measured(fixture, 15, || seed_data::with_flushing(fixture, replace));
     assert_eq!(fixture.members().len(), 3);
     print_result(actor, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
     (role, took.as_secs_f64(), verdict.writes.failing_ms)

@@ -208,9 +208,12 @@ fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
             saves.join("\n")
         ))
         .ok();
-    let without_ca =
-        shell.run(&format!("etcd-operator snapshot save . --endpoint https://127.0.0.1:{secure}"));
-    without_ca.fails(1, &["no CA was given"]);
+    let stopped = format!("https://127.0.0.1:{}", crate::ports::reserve(1));
+    let refused = shell.run(&format!("etcd-operator snapshot save . --endpoint {stopped} {tls}"));
+    for once in [stopped.as_str(), "Connection refused"] {
+        assert_eq!(refused.stderr.matches(once).count(), 1, "{refused:?}");
+    }
+    refused.fails(1, &[]);
 }
 
 /// A DNS server on loopback for which every name has the address 127.0.0.1. Returns its own.

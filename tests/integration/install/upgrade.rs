@@ -27,7 +27,7 @@ fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
         --boot-data /mnt/boot";
     let first = cluster.first_install(flags).ok();
     assert!(
-        first.contains("pivot --namespace etcd-system --name main --ca-secret main-ca"),
+        first.contains("pivot --namespace etcd-system --cluster main --ca-secret main-ca"),
         "{first}"
     );
     let (versions, settings) = (cluster.versions(), cluster.settings(ns));
@@ -87,6 +87,8 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     upgrade.ok();
     let mut expected = agent["spec"]["template"]["spec"].clone();
     expected["containers"][0]["image"] = IMAGE.into();
+    let env = expected["containers"][0]["env"].as_array_mut().unwrap();
+    env.push(json!({"name": "MALLOC_MMAP_THRESHOLD_", "value": "131072"}));
     // The release selected only the empty value of the label.
     let any = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
     expected.as_object_mut().unwrap().remove("nodeSelector");
