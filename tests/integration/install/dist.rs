@@ -17,6 +17,10 @@ fn the_release_files_agree_with_each_other() {
     dist("IMAGE=etcd-operator").fails(1, &["expected HOST/NAME:TAG"]);
     dist("DIST_BINARY=/bin/ls").fails(1, &["is not static"]);
     dist("DIST_BINARY= ARCHS=riscv64").fails(1, &["ARCHS=riscv64", "amd64 and arm64"]);
+    shell.run("mkdir bin; ln -s /usr/bin/* bin; rm -f bin/*-linux-gnu-gcc").ok();
+    let other = if cfg!(target_arch = "x86_64") { "arm64" } else { "amd64" };
+    dist(&format!("DIST_BINARY= ARCHS={other} PATH=$PWD/bin"))
+        .fails(1, &[&format!("install crossbuild-essential-{other}")]);
     dist("DIST_URL=https://files.example/v1/").ok();
     let verified = shell.run("cd dist; sha256sum --check SHA256SUMS").ok();
     assert_eq!(
@@ -142,4 +146,31 @@ fn json_output(shell: &Shell, line: &str) -> Value {
 
 fn sha256(shell: &Shell, file: &str) -> String {
     shell.run(&format!("sha256sum {file}")).ok()[..64].to_owned()
+}
+
+#[test]
+#[ignore = "needs helm and jq"]
+fn an_incomplete_release_is_refused_before_anything_is_pushed() {
+    let shell = Shell::new();
+    let tag = concat!("v", env!("CARGO_PKG_VERSION"));
+    let publish = |variables: &str, verb: &str| {
+        shell.run(&format!(
+            "DIST_BINARY=$(command -v etcd-operator) DIST_DIR=dist PATH=$PWD/bin:$PATH GH_TOKEN=t \
+             TAG={tag} REPOSITORY=o/n REGISTRY=registry.example {variables} \
+             {ROOT}/deploy/publish.sh {verb}"
+        ))
+    };
+    shell
+        .run(
+            "mkdir bin; printf '#!/bin/sh\ntouch %s/called\n' $PWD > bin/gh; chmod +x bin/gh
+             cp bin/gh bin/skopeo; cp bin/gh bin/cosign",
+        )
+        .ok();
+    publish("TAG=v0.0.1", "package").fails(1, &[&format!("the tag must be {tag}")]);
+    publish("", "package").ok();
+    publish("REPOSITORY=o/other", "upload").fails(1, &["has no files for"]);
+    publish("", "upload").fails(1, &["only one architecture"]);
+    shell.run("echo >> dist/etcd.yaml").ok();
+    publish("", "upload").fails(1, &["have changed"]);
+    assert!(!shell.path("called").exists());
 }

@@ -80,12 +80,8 @@ async fn sync(
 ) -> Result<()> {
     let Some(image) = own_image(context, published).await? else { return Ok(()) };
     // A new set of nodes replaces every guard, so a smaller one waits for the end of the change.
-    let is_more = |last: &&Placement| {
-        nodes.len() < last.len()
-            && !nodes.is_empty()
-            && nodes.keys().all(|it| last.contains_key(it))
-    };
-    let held = published.guards.as_ref().map(|last| &last.value.nodes).filter(is_more);
+    let held = published.guards.as_ref().map(|last| &last.value.nodes);
+    let held = held.filter(|last| has_only_shrunk(last, &nodes));
     let held = held.filter(|_| view.status.is_changing(view.now)).cloned();
     let (is_held, nodes) = (held.is_some(), held.unwrap_or(nodes));
     let wanted = Guards {
@@ -113,6 +109,12 @@ async fn sync(
     }
     published.guards = Some(Applied { value: wanted, at: view.now });
     Ok(())
+}
+
+/// Whether voters have left and none has joined. A new voter needs its guard at once, and no nodes
+/// mean that the guards are to be removed.
+fn has_only_shrunk(last: &Placement, nodes: &Placement) -> bool {
+    nodes.len() < last.len() && !nodes.is_empty() && nodes.keys().all(|it| last.contains_key(it))
 }
 
 /// Returns `None` if the controller runs in no pod.
@@ -209,5 +211,20 @@ async fn scale(context: &Context, name: &str, replicas: usize) -> Result<()> {
     match context.api::<Deployment>().patch(name, &PatchParams::default(), &patch).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
         scaled => scaled.map(drop).map_err(api_error("scaling the quorum guards")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guards_are_held_only_while_no_voter_lacks_one() {
+        let on = |nodes: &str| nodes.chars().map(|node| (node.to_string(), 2381)).collect();
+        for (nodes, is_held) in
+            [("ab", true), ("c", true), ("abc", false), ("ad", false), ("abcd", false), ("", false)]
+        {
+            assert_eq!(has_only_shrunk(&on("abc"), &on(nodes)), is_held, "{nodes}");
+        }
     }
 }
