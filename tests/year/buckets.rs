@@ -1,5 +1,6 @@
 //! A copy in a bucket, with the recorders of two controllers.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use etcd_operator_api::backup::Recording;
@@ -256,7 +257,10 @@ fn run(load: Load, days: i64) {
                 requests(counts) as i64 <= (time + 3 * HOUR) / MINUTE * 30,
                 "{counts:?} in {time} ms"
             );
-            assert!(objects < 1500, "{objects} objects");
+            // Only the current lineage is merged, so a restore leaves up to an hour of segments.
+            let segments = Catalog::of(&bucket.store()).await.unwrap().segments;
+            let lineages = BTreeSet::from_iter(segments.keys().map(|it| &it.tag)).len();
+            assert!(objects < 1000 + 500 * lineages, "{objects} objects of {lineages} lineages");
             bucket.disturb().await;
         }
     });
