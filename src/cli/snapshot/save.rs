@@ -86,7 +86,7 @@ impl Save {
                     print(self.format, &[Row::of_backup(&self.dir, &backup)]);
                     return Ok(());
                 }
-                // It names the endpoint.
+                // An error from etcd already starts with the endpoint.
                 Err(Error::Etcd(error)) => failures.push(error.to_string()),
                 Err(error)
                     if matches!(
