@@ -96,3 +96,19 @@ impl Transport {
         Ok((TokioIo::new(Box::new(stream)), certificate))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_scheme_with_tls_never_falls_back_to_plain_text() {
+        let refusal = |endpoint| Transport::new(endpoint, None, b"h2").err();
+        for endpoint in ["https://cp1:2379", "unixs://localhost:2379"] {
+            assert_eq!(refusal(endpoint), Some("it needs TLS, and no CA was given"), "{endpoint}");
+        }
+        for endpoint in ["http://cp1:2379", "cp1:2379", "unix://localhost:2379"] {
+            assert_eq!(refusal(endpoint), None, "{endpoint}");
+        }
+    }
+}
