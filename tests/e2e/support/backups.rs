@@ -57,15 +57,19 @@ pub fn assert_has_backup(fixture: &Fixture) {
     assert!(names.contains("before-the-backup") && !names.contains("after-the-backup"), "{names}");
 }
 
-/// Waits until the files of so many nodes can restore the current revision from the default backup,
-/// and returns those nodes.
+/// Waits until the files of so many nodes can restore the current revision or a later one from the
+/// default backup, and returns those nodes. A copy that has yet to start never gets the current one.
 #[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
 pub fn until_nodes_record(fixture: &Fixture, copies: usize) -> Vec<Node> {
-    let (moment, mut nodes) = (Moment::Revision(space::revision(fixture)), Vec::new());
+    let (current, mut nodes) = (space::revision(fixture), Vec::new());
     let has_it = |node: &Node| {
         let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
         let catalog = block_on(async { Catalog::of(&Store::directory(&dir)?).await });
-        catalog.and_then(|it| it.chains(moment, &TimeZone::UTC)).is_ok_and(|it| !it.is_empty())
+        let Ok(catalog) = catalog else { return false };
+        catalog.windows().pop().is_some_and(|newest| {
+            let moment = Moment::Revision(current.max(newest.first));
+            catalog.chains(moment, &TimeZone::UTC).is_ok_and(|it| !it.is_empty())
+        })
     };
     fixture.until(&format!("{copies} nodes have recorded the present"), LIMIT, || {
         nodes = fixture.bed.options().all().into_iter().filter(has_it).collect();
