@@ -103,7 +103,7 @@ fn check_pivot_command(fixture: &Fixture) {
         (output.status.code().unwrap(), text_of(&output))
     };
     for (args, code, expected) in [
-        (&["--name", "a/b"][..], 2, "--name"),
+        (&["--name", "a/b"][..], 2, "--cluster"),
         (&["--namespace", "default"], 6, "only in namespace kube-system"),
         (&["--etcd-version", "latest"], 2, "--etcd-version"),
         (&["--abort"], 6, "no EtcdCluster"),
