@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::support::Fixture;
-use crate::support::backups::create_marker;
+use crate::support::backups::{create_marker, until_nodes_record};
 use crate::support::objects::{NAMESPACE, get, kubectl, status};
 use crate::support::on_node::OPERATOR;
 use crate::support::workload::{RATE, assert_unnoticed};
@@ -16,6 +16,8 @@ use crate::support::workload::{RATE, assert_unnoticed};
 const LIMIT: Duration = Duration::from_secs(900);
 /// An API server has a connection to etcd for each, so these exceed the soft limit on open files.
 const CRDS: usize = 1200;
+/// `undelete` takes deletions that are at most 10 s apart for one accident.
+const BETWEEN_ACCIDENTS: Duration = Duration::from_secs(11);
 
 #[test]
 #[ignore = "needs a test bed"]
@@ -56,6 +58,9 @@ fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
     });
     create_marker(&fixture, "lost");
     kubectl(&fixture, &["delete", "configmap/lost", "-n", NAMESPACE]);
+    until_nodes_record(&fixture, 1);
+    // The upgrade's workload deletes objects too, which `undelete` would report as still missing.
+    std::thread::sleep(BETWEEN_ACCIDENTS);
     upgrade(&fixture, || install_today(&fixture));
 
     fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
