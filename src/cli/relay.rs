@@ -162,6 +162,11 @@ enum InstallError {
          cluster from this node"
     )]
     OtherCa(PathBuf),
+    #[error(
+        "this binary is dynamically linked, so it cannot run as the relay in etcd's image, which \
+         has no C library; use the static binary of the package (docs/install.md)"
+    )]
+    NotStatic,
 }
 
 impl From<Problem> for InstallError {
@@ -170,8 +175,19 @@ impl From<Problem> for InstallError {
     }
 }
 
+/// How a binary is linked to the C library.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Linkage {
+    Static,
+    Dynamic,
+}
+
+/// `cargo install --git` ignores `.cargo/config.toml`, which makes the other builds static.
+const OWN_LINKAGE: Linkage =
+    if cfg!(target_feature = "crt-static") { Linkage::Static } else { Linkage::Dynamic };
+
 impl Install {
-    fn run(self) -> Result<(), InstallError> {
+    fn run(self, linkage: Linkage) -> Result<(), InstallError> {
         let args = AgentArgs {
             node_name: self.node.clone().unwrap_or_else(|| host_name().to_lowercase()),
             namespace: self.namespace.clone(),
@@ -180,6 +196,11 @@ impl Install {
             host_root: self.host_root.clone().unwrap_or_default(),
             ..AgentArgs::default()
         };
+        let paths = Paths { dir: args.paths(&self.cluster).dir };
+        // An installed binary is kept, so any build can repeat or reset an installation.
+        if linkage == Linkage::Dynamic && !paths.binary().exists() {
+            return Err(InstallError::NotStatic);
+        }
         let (relay, ca) = (Relay::new(&args, &self.cluster), self.ca()?);
         std::fs::read_dir(args.static_pods())
             .map_err(|error| InstallError::File("--static-pod-path", args.static_pods(), error))?;
@@ -246,7 +267,7 @@ fn sign(relay: &Relay<'_>, ca: &Ca, pki: &Path, node: &str) -> Result<(), Instal
 #[must_use]
 pub fn main(args: RelayArgs) -> ExitCode {
     match args.command {
-        RelayCommand::Install(install) => runtime::exit_code(install.run()),
+        RelayCommand::Install(install) => runtime::exit_code(install.run(OWN_LINKAGE)),
         RelayCommand::Run { dir, trial } => {
             run(process::supervise(Paths { dir }, Duration::from_secs(trial)))
         }
@@ -269,4 +290,40 @@ fn run(process: impl Future<Output = Result<(), RelayError>>) -> ExitCode {
     result
         .inspect_err(|error| tracing::error!(%error, "exiting"))
         .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{Command, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn a_dynamic_binary_installs_nothing_but_can_reset_an_installed_relay() {
+        let root = tempfile::tempdir().unwrap();
+        let manifests = root.path().join("etc/kubernetes/manifests");
+        std::fs::create_dir_all(&manifests).unwrap();
+        let ca = root.path().join("ca.pem");
+        let (cert, key) = Ca::generate("test", clock::now()).unwrap();
+        std::fs::write(&ca, cert + &key).unwrap();
+        let install = |linkage| {
+            let matches = Install::augment_args(Command::new("install")).get_matches_from([
+                "install",
+                "--boot-endpoint=https://127.0.0.1:12379",
+                "--image=etcd.test/etcd:v3",
+                "--node=cp1",
+                "--reset",
+                &format!("--ca-cert={}", ca.display()),
+                &format!("--host-root={}", root.path().display()),
+            ]);
+            Install::from_arg_matches(&matches).unwrap().run(linkage)
+        };
+
+        assert!(matches!(install(Linkage::Dynamic), Err(InstallError::NotStatic)));
+        assert!(!root.path().join("var").exists());
+        assert_eq!(std::fs::read_dir(&manifests).unwrap().count(), 0);
+
+        install(Linkage::Static).unwrap();
+        install(Linkage::Dynamic).unwrap();
+    }
 }
