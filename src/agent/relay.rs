@@ -143,7 +143,7 @@ impl<'a> Relay<'a> {
     /// # Errors
     /// If a file cannot be written.
     pub fn install(&self, config: &Config, image: Option<&str>) -> Result<(), Problem> {
-        if !self.paths.binary().exists() {
+        if !self.has_binary() {
             files::make_dir(&self.paths.bin(), 0o755)?;
             binary::copy_own(self.args, &self.paths.binary())?;
         }
@@ -155,6 +155,12 @@ impl<'a> Relay<'a> {
             tracing::info!(cluster = self.cluster, image, "wrote the relay's static pod manifest");
         }
         Ok(())
+    }
+
+    /// Whether the binary that its pod starts is on this node.
+    #[must_use]
+    pub fn has_binary(&self) -> bool {
+        self.paths.binary().exists()
     }
 
     /// Its static pod manifest.

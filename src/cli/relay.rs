@@ -196,12 +196,12 @@ impl Install {
             host_root: self.host_root.clone().unwrap_or_default(),
             ..AgentArgs::default()
         };
-        let paths = Paths { dir: args.paths(&self.cluster).dir };
+        let relay = Relay::new(&args, &self.cluster);
         // An installed binary is kept, so any build can repeat or reset an installation.
-        if linkage == Linkage::Dynamic && !paths.binary().exists() {
+        if linkage == Linkage::Dynamic && !relay.has_binary() {
             return Err(InstallError::NotStatic);
         }
-        let (relay, ca) = (Relay::new(&args, &self.cluster), self.ca()?);
+        let ca = self.ca()?;
         std::fs::read_dir(args.static_pods())
             .map_err(|error| InstallError::File("--static-pod-path", args.static_pods(), error))?;
         let installed = relay.config()?;
