@@ -4,7 +4,7 @@
 #
 # usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|nextest|deny|mutants|prometheus|zig
-#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36 or 50cd836
+#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36, 50cd836 or 6742636
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
@@ -55,8 +55,8 @@ from_git() {
 release() {
     case $1 in
         90f1caf) once "release-$1" from_git "$1" bed bed ;;
-        4129e36 | 50cd836) once "release-$1" from_git "$1" dev debug ;;
-        *) echo "release $1: the releases are 90f1caf, 4129e36 and 50cd836" >&2; exit 1 ;;
+        4129e36 | 50cd836 | 6742636) once "release-$1" from_git "$1" dev debug ;;
+        *) echo "release $1: the releases are 90f1caf, 4129e36, 50cd836 and 6742636" >&2; exit 1 ;;
     esac
 }
 
