@@ -27,9 +27,18 @@ fn every_field_and_variant_survives_a_round_trip() {
 #[test]
 fn files_written_by_the_releases_survive_a_round_trip() {
     let below = |dir: &str| files_below(&repository("tests/fixtures").join(dir));
-    let documents = [1, 2, 3].map(|format| below(&format!("format-{format}/documents"))).concat();
-    let manifests =
-        ["format-1/backups", "format-3/continuous", "format-3/encrypted"].map(below).concat();
+    let documents = ["format-1", "format-2", "format-3", "release-0.4.0"]
+        .map(|dir| below(&format!("{dir}/documents")))
+        .concat();
+    let manifests = [
+        "format-1/backups",
+        "format-3/continuous",
+        "format-3/encrypted",
+        "release-0.4.0/continuous",
+        "release-0.4.0/encrypted",
+    ]
+    .map(below)
+    .concat();
     let mut lost = Vec::new();
     for file in
         documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json")
@@ -42,7 +51,7 @@ fn files_written_by_the_releases_survive_a_round_trip() {
         };
         lost.extend(losses(name, format, &read(file)));
     }
-    assert!(lost.is_empty(), "incompatible with tests/fixtures/format-*:\n{}", lost.join("\n"));
+    assert!(lost.is_empty(), "incompatible with tests/fixtures:\n{}", lost.join("\n"));
 }
 
 /// Describes what a document loses in a round trip through the current type of its format.

@@ -8,7 +8,9 @@ use std::str::FromStr;
 
 use etcd_operator_api::condition::ConditionType;
 use etcd_operator_etcd::error::ErrorKind;
-use etcd_operator_types::{AdoptionPhase, ClusterPhase, KeeperPhase, PivotPhase, RestorePhase};
+use etcd_operator_types::{
+    AdoptionPhase, ClusterPhase, DefaultBackupPhase, KeeperPhase, PivotPhase, RestorePhase,
+};
 use strum::VariantArray as _;
 
 use super::facts::{Facts, released};
@@ -21,6 +23,7 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("annotation-or-label", "src", r#""{}""#),
     ("backup-directory", "src/controller", r#""{}""#),
     ("cluster-reason", "src/controller", r#""{}""#),
+    ("doctor-path", "src/doctor", r#""{}""#),
     ("etcd-key", "src", r#""{}""#),
     ("event-reason", "src/controller", r#""{}""#),
     ("field-manager", "src", r#""{}""#),
@@ -36,6 +39,7 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("object-name", "src", r#""{}""#),
     ("plugin-reason", "src/plugin", r#""{}""#),
     ("preflight-check", "src/agent", r#""{}""#),
+    ("recording-reason", "src/api", r#""{}""#),
     ("relay-metric", "src/relay", r#""{}""#),
     ("relay-metric-label", "src/relay", r#""{}""#),
     ("relay-route", "src/relay", r#"route("{}""#),
@@ -76,6 +80,7 @@ fn released_names_still_exist() {
     add_variants::<ConditionType>(&mut facts, "backup-condition");
     add_variants::<ConditionType>(&mut facts, "cluster-condition");
     add_variants::<ClusterPhase>(&mut facts, "cluster-phase");
+    add_variants::<DefaultBackupPhase>(&mut facts, "default-backup-phase");
     add_variants::<PivotPhase>(&mut facts, "pivot-phase");
     add_variants::<RestorePhase>(&mut facts, "restore-phase");
     KeeperPhase::VARIANTS.iter().for_each(|phase| facts.add(format!("keeper-phase {phase}")));

@@ -157,10 +157,15 @@ fn the_continuous_backups_of_format_3_are_restored() {
         let (a, b) =
             ((b"a".into(), b"1".into(), [2, 2, 1, 0]), (b"b".into(), b"2".into(), [3, 3, 1, 0]));
         for (revision, records) in [(3, vec![a, b.clone()]), (4, vec![b])] {
-            let (out, to) = (tempfile::tempdir().unwrap(), revision.to_string());
-            let (dir, file) = (fixtures.join(name), out.path().join("past.db"));
-            snapshot(&["get", text(&dir), text(&file), "--to", &to, "-i", text(&key)], 0, "");
-            assert_serves(&file, &State { revision, records }, &etcd_bin("etcd"));
+            let expected = State { revision, records };
+            let to = revision.to_string();
+            for release in ["format-3", "release-0.4.0"] {
+                let dir = fixtures.with_file_name(release).join(name);
+                let out = tempfile::tempdir().unwrap();
+                let file = out.path().join("past.db");
+                snapshot(&["get", text(&dir), text(&file), "--to", &to, "-i", text(&key)], 0, "");
+                assert_serves(&file, &expected, &etcd_bin("etcd"));
+            }
         }
     }
 }

@@ -110,6 +110,9 @@ fn a_backup_and_the_log_need_no_database_and_a_loss_is_partial() {
         "{json}"
     );
     assert!(fs::read(&db).unwrap() == bytes, "the input was changed");
+    let mut facts = crate::golden::facts::Facts::default();
+    facts.add_shape("snapshot salvage $", &json, &[]);
+    facts.assert_compatible("output-salvage");
 
     fs::remove_file(&db).unwrap();
     assert!(text(&command(&data, &out, &[]).0).contains("salvage with a backup"));
