@@ -738,7 +738,7 @@ spec:
                 default: ''
                 description: |-
                   Phase of the cluster: Creating, Running (from the promotion of the first new member on) or
-                  Failed (user action is required).
+                  Failed (the creation is blocked, and waiting cannot help).
                 type: string
               pivot:
                 description: Progress of the pivot from boot etcd to the members that the operator manages.

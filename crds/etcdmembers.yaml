@@ -765,6 +765,11 @@ spec:
                             format: int32
                             type: integer
                         type: object
+                      skipPeerAddressCheck:
+                        description: |-
+                          Whether etcd accepts a peer whose certificate lacks the address that it connects from. Set
+                          while boot etcd is a member behind a Service. It takes effect at the next start of etcd.
+                        type: boolean
                     required:
                     - clientHttpPort
                     - clientURL

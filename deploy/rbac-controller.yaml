@@ -16,6 +16,13 @@ rules:
   - apiGroups: [""]
     resources: [services]
     verbs: [get]
+  # To find the node of a boot etcd behind a Service, and the Services that the members' certificates must name.
+  - apiGroups: [""]
+    resources: [services]
+    verbs: [list]
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices]
+    verbs: [list]
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdclusters]
     verbs: [get, list, watch]

@@ -130,6 +130,7 @@ install_for() {
         v1.3[0-3].*) needs '::e2e ' tests/tools.sh etcd-3.5 ;;
         v1.37.*) needs '::e2e ' tests/tools.sh etcd-3.7 ;;
     esac
+    needs pivot::bootkube tests/tools.sh bootkube-step
     needs preflight::what_cannot tests/tools.sh etcd-too-old
     needs the_etcd_of_debian tests/tools.sh etcd-debian
     needs kubernetes_1_30 tests/tools.sh kubernetes 1.30
@@ -138,7 +139,8 @@ install_for() {
     needs kubernetes_1_37 tests/tools.sh kubernetes 1.37
     needs rollout::from_release tests/tools.sh release
     needs 'kubeadm::from_release::.*0_3_0' tests/tools.sh release 50cd836
-    selected=$(sed /0_3_0/d <<< "$selected") needs kubeadm::from_release tests/tools.sh release 4129e36
+    needs from_0_4_0 tests/tools.sh release 6742636
+    selected=$(sed '/0_[34]_0/d' <<< "$selected") needs kubeadm::from_release tests/tools.sh release 4129e36
     needs '::e2e inputs::' tests/tools.sh prometheus
     needs history::encryption tests/tools.sh age
     needs '::integration |slow_members|slow_disk' tests/packages.sh strace zstd

@@ -4,6 +4,7 @@
 #
 # usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|nextest|deny|mutants|prometheus|zig
+#        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
 #        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36, 50cd836 or 6742636
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -30,6 +31,7 @@ once() {
 
 from_conda() { micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@"; }
 from_go() { GOBIN=$prefix/bin go install "$1"; }
+from_conformance() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C tests/conformance -trimpath -gcflags=all=-dwarf=false "./$1"; }
 # Outside of the checkout, whose cargo settings are for the operator.
 from_cargo() { (cd / && env -u CARGO_TARGET_DIR cargo install --locked --root "$prefix" "$1"); }
 
@@ -82,6 +84,10 @@ case ${1:-} in
     etcd | etcd-3.5 | etcd-3.7 | etcd-too-old | s3) exec tests/bed/go/build.sh "$1" ;;
     age) prebuilt_or age-1.3.1 age=1.3.1 from_go filippo.io/age/cmd/...@v1.3.1 ;;
     actionlint) once actionlint-1.7.12 from_go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
+    bootkube-step)
+        digest=$(cat tests/conformance/{go.sum,bootkube/*.go} | sha256sum | cut -c 1-16)
+        once "bootkube-step-$digest" from_conformance bootkube
+        ;;
     bbolt) once bbolt-1.4.3 from_go go.etcd.io/bbolt/cmd/bbolt@v1.4.3 ;;
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
     nextest) prebuilt_or nextest-0.9.132 cargo-nextest=0.9.132 from_cargo cargo-nextest@0.9.132 ;;

@@ -115,6 +115,7 @@ fn seat() -> Seat {
             drain: None,
             archive: None,
             retire: false,
+            skip_peer_address_check: false,
             adopt: None,
             release: None,
         },

@@ -108,6 +108,12 @@ impl Nodes {
         Ok(nodes.into_values().collect())
     }
 
+    /// The name of the Node that has this address, whatever its labels are.
+    pub(crate) async fn name_at(&self, ip: IpAddr) -> Result<Option<String>> {
+        let found = self.find(&ListParams::default(), |node| ips(node).contains(&ip)).await?;
+        Ok(found.into_iter().next().map(|(name, _)| name))
+    }
+
     async fn list(&self, cluster: &EtcdCluster, boot_ip: Option<IpAddr>) -> Result<ByName> {
         let mut nodes = ByName::new();
         for selector in selectors(cluster) {

@@ -96,6 +96,10 @@ pub fn flags(
         flags.push(format!("--listen-client-http-urls=https://127.0.0.1:{port}"));
     }
     flags.extend(version_flags(etcd, version, start));
+    if order.skip_peer_address_check {
+        let prefix = if version.minor() >= MinorVersion(3, 6) { "" } else { "experimental-" };
+        flags.push(format!("--{prefix}peer-skip-client-san-verification=true"));
+    }
     flags.extend(tuning_flags(etcd));
     flags.extend(start_flags(order, start)?);
     Ok(flags)

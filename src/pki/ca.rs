@@ -135,6 +135,12 @@ impl Ca {
             .map_err(to_error)
     }
 
+    /// Whether the CA may issue only certain names.
+    #[must_use]
+    pub fn has_name_constraints(&self) -> bool {
+        self.issuer.has_name_constraints
+    }
+
     /// Signs the CSR of a controller that has no access to this CA's key, for one day.
     ///
     /// # Errors

@@ -3,7 +3,9 @@
 use etcd_operator_types::{ClusterPhase, PivotPhase};
 
 use crate::base::seat_of;
-use crate::{Boot, Etcd, HoldReason, Observed, Plan, Step, Tombstone, WaitFor};
+use crate::{
+    Boot, Etcd, HoldReason, Observed, Persistence, Plan, Preflight, Step, Tombstone, WaitFor,
+};
 
 /// A plan, with the phases in which it leaves the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -37,15 +39,22 @@ fn cluster_phase(o: &Observed, plan: &Plan) -> ClusterPhase {
         return ClusterPhase::Running;
     }
     match plan {
-        // etcd may only be starting.
-        Plan::Hold {
-            reason: HoldReason::EtcdUnreachable | HoldReason::BootUnreachable, ..
-        }
-        | Plan::Do(_)
-        | Plan::Wait { .. }
-        | Plan::Done => ClusterPhase::Creating,
-        Plan::Hold { .. } => ClusterPhase::Failed,
+        Plan::Do(_) | Plan::Wait { .. } | Plan::Done => ClusterPhase::Creating,
+        Plan::Hold { reason, .. } => match persistence_of_hold(o, *reason) {
+            Persistence::Transient => ClusterPhase::Creating,
+            Persistence::Permanent => ClusterPhase::Failed,
+        },
     }
+}
+
+/// A preflight check knows its cause, of which a reason may have several.
+fn persistence_of_hold(o: &Observed, hold: HoldReason) -> Persistence {
+    if let Preflight::Failed { reason, persistence, .. } = &o.preflight
+        && *reason == hold
+    {
+        return *persistence;
+    }
+    Persistence::of(hold)
 }
 
 /// Once boot etcd is removed and archived, no later step is part of the pivot.

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use etcd_operator_bed::layout::{API_PORT, Node};
-use etcd_operator_bed::node;
+use etcd_operator_bed::{bootkube, node};
 
 use crate::support::Fixture;
 use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record};
@@ -29,6 +29,7 @@ fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
     let fixture = &user.fixture;
     unnoticed(fixture, "scale to 3", None, || drop(user.run(&script(fixture, "Scale"))));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+    fixture.until_service_lists(&["cp1-1", "cp2-1", "cp3-1"]);
     // The second of the two nodes that record is never cp1.
     wipe(fixture, &until_nodes_record(fixture, 2)[1]);
     until_nodes_record(fixture, 2);
@@ -60,16 +61,17 @@ fn install_relay(user: &User, on: &Node) {
     let folder = user.fixture.bed.layout.disk(on, FOLDER);
     std::fs::create_dir(&folder).unwrap();
     user.run(&format!("cp etcd-operator etcd-ca.* '{}'", folder.display()));
-    let commands = script(&user.fixture, "Start boot etcd");
+    let commands = script(&user.fixture, "Install the relay");
     node::exec(on, &["bash", "-ec", &format!("cd /{FOLDER}; PATH=$PWD; {commands}")]).unwrap();
 }
 
 fn pivot(user: &User) {
     let fixture = &user.fixture;
+    fixture.bed.apply(&bootkube::etcd_service()).unwrap();
     unnoticed(fixture, "pivot", None, || drop(user.run(&script(fixture, "Request the pivot"))));
     // bootkube waits for these two.
     assert_eq!(fixture.cluster()["status"]["phase"], "Running");
-    assert_eq!(fixture.members(), ["cp1-1"]);
+    fixture.until_service_lists(&["cp1-1"]);
     assert!(get(fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
 }
 

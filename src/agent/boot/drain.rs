@@ -129,6 +129,9 @@ async fn start(context: &Context, journal: Journal) -> Result<(), Problem> {
         Ok(pid) => pid,
         Err(error) => return fail(journal, error),
     };
+    if let Err(problem) = copy_manifest(context, journal.endpoint) {
+        return fail(journal, problem.into());
+    }
     let peers = match Peers::connect(context, &journal.drain).await {
         Ok(peers) => peers,
         Err(error) => return fail(journal, error.into()),
@@ -192,13 +195,25 @@ fn find_process(context: &Context, endpoint: SocketAddr) -> Result<i32, DrainErr
     }
 }
 
+/// Copies boot etcd's manifest to the archive. An installer may delete the manifest as soon as boot
+/// etcd has left the member list, and the tombstone needs it to find the data.
+fn copy_manifest(context: &Context, endpoint: SocketAddr) -> Result<(), Problem> {
+    let Some(pod) = pod::find(&context.static_pods, endpoint)? else { return Ok(()) };
+    let Some(content) = files::read(&pod.manifest)? else { return Ok(()) };
+    files::write(&path_in_archive(context, &pod.manifest)?, &content, files::SECRET)
+}
+
+/// Creates the archive, and returns the path that the manifest has there.
+fn path_in_archive(context: &Context, manifest: &Path) -> Result<PathBuf, Problem> {
+    let archive = context.manifest_archive();
+    files::make_dir(&archive, 0o700)?;
+    Ok(archive.join(manifest.file_name().unwrap_or_default()))
+}
+
 /// Moves boot etcd's manifest to the archive, if it is still there.
 pub(super) fn archive_manifest(context: &Context, endpoint: SocketAddr) -> Result<(), Problem> {
     let Some(pod) = pod::find(&context.static_pods, endpoint)? else { return Ok(()) };
-    let archive = context.manifest_archive();
-    files::make_dir(&archive, 0o700)?;
-    let name = pod.manifest.file_name().unwrap_or_default();
-    files::move_file(&pod.manifest, &archive.join(name))?;
+    files::move_file(&pod.manifest, &path_in_archive(context, &pod.manifest)?)?;
     tracing::info!(manifest = %pod.manifest.display(), "archived boot etcd's manifest");
     Ok(())
 }

@@ -85,12 +85,17 @@ pub(crate) fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<Clien
     listeners
         .iter()
         .map(|listener| {
+            // A Service's address never appears in a socket, because it is translated to the node's.
+            let listens_on_all_addresses = self::listener(sockets, listener)
+                .is_some_and(|socket| socket.local.ip().is_unspecified());
             let mut remotes = BTreeMap::new();
             let is_client = |socket: &&Socket| {
                 let local = socket.local;
                 socket.state == SocketState::Established
                     && local.port() == listener.port()
-                    && (local.ip() == listener.ip() || local.ip().is_loopback())
+                    && (listens_on_all_addresses
+                        || local.ip() == listener.ip()
+                        || local.ip().is_loopback())
             };
             for socket in sockets.iter().filter(is_client) {
                 *remotes.entry(socket.remote.ip().to_string()).or_insert(0) += 1;
@@ -212,6 +217,23 @@ mod tests {
       0 0 102 2 0000000000000000 20 4 30 10 -1";
         let counts = clients(&parse(loopback), &[at("192.0.2.11:2379")]);
         assert_eq!(counts[0].remotes, BTreeMap::from([("127.0.0.1".to_owned(), 1)]));
+    }
+
+    #[test]
+    fn clients_that_come_through_a_service_are_counted() {
+        let socket = |local, remote, state| Socket {
+            local: at(local),
+            remote: at(remote),
+            state,
+            uid: 0,
+            inode: 1,
+        };
+        let sockets = [
+            socket("[::]:12379", "[::]:0", SocketState::Listen),
+            socket("192.0.2.11:12379", "192.0.2.12:40000", SocketState::Established),
+        ];
+        let counts = clients(&sockets, &[at("10.3.0.20:12379")]);
+        assert_eq!(counts[0].remotes, BTreeMap::from([("192.0.2.12".to_owned(), 1)]));
     }
 
     #[test]

@@ -18,7 +18,7 @@ const LONGEST_CHANGE: Duration = Duration::from_secs(120);
 #[serde(rename_all = "camelCase")]
 pub struct EtcdClusterStatus {
     /// Phase of the cluster: Creating, Running (from the promotion of the first new member on) or
-    /// Failed (user action is required).
+    /// Failed (the creation is blocked, and waiting cannot help).
     #[serde(default)]
     pub phase: String,
     /// Machine-readable reason why the operator is waiting or blocked, in CamelCase. Empty when the

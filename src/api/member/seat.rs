@@ -143,6 +143,10 @@ pub struct OrderSpec {
     /// Client endpoints from which the keeper reads the member list.
     #[serde(default, rename = "ask")]
     pub peers: Vec<String>,
+    /// Whether etcd accepts a peer whose certificate lacks the address that it connects from. Set
+    /// while boot etcd is a member behind a Service. It takes effect at the next start of etcd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_peer_address_check: bool,
     /// ID of a one-shot permission to bootstrap a new cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<String>,

@@ -1,5 +1,6 @@
 //! What the spec means for a member: its pod, its settings and its seat.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use etcd_operator_api::cluster::Resources;
@@ -25,14 +26,38 @@ pub(crate) fn pod(view: &View) -> Pod {
             requests.entry(resource.into()).or_insert_with(|| amount.into());
         }
     }
+    let mut labels = default_labels(view);
+    labels.extend(pod.labels);
     Pod {
         image: format!("{}:v{}", view.repository, spec.plain_version()),
-        labels: pod.labels,
+        labels,
         annotations: pod.annotations,
         requests,
         limits,
         template: Pod::TEMPLATE,
     }
+}
+
+/// The labels by which bootkube's Service selects the members, as coreos/etcd-operator set them.
+///
+/// A new pivot gets them. An existing cluster keeps those that its members have, because a change
+/// of labels restarts etcd.
+fn default_labels(view: &View) -> BTreeMap<String, String> {
+    if view.boot_endpoint().is_none() {
+        return BTreeMap::new();
+    }
+    let mut labels =
+        BTreeMap::from([("app".into(), "etcd".into()), ("etcd_cluster".into(), view.name())]);
+    let seats = view.seats();
+    let is_new_pivot = seats.is_empty() && view.is_boot_listed() && view.listed().len() == 1;
+    if !is_new_pivot {
+        let ordered = seats.iter().filter_map(|member| Some(&member.spec.seat.as_ref()?.pod));
+        // An EtcdMember that was re-created knows its labels only from its node.
+        let reported = seats.iter().filter_map(|member| Some(&member.pod_status()?.pod));
+        let pods: Vec<&Pod> = ordered.chain(reported).collect();
+        labels.retain(|key, value| pods.iter().any(|pod| pod.labels.get(key) == Some(value)));
+    }
+    labels
 }
 
 /// A pod for a seat that has no member yet.
@@ -170,6 +195,7 @@ pub(crate) fn seat(view: &View, node: &str, ip: IpAddr, generation: i64) -> Seat
             drain: None,
             archive: None,
             retire: false,
+            skip_peer_address_check: false,
             restart: None,
             adopt: None,
             release: None,
@@ -207,6 +233,24 @@ mod tests {
         assert_eq!(new_pod(&view, Candidate::OfPeers), of_peers);
         let image = "registry.example/etcd:v3.5.33".into();
         assert_eq!(new_pod(&view, Candidate::OfSpec), Pod { image, ..wanted });
+    }
+
+    #[test]
+    fn only_a_new_pivot_adds_the_labels_of_bootkubes_service() {
+        let mut view = view(Vec::new());
+        let labels = json!({"app": "etcd", "etcd_cluster": view.name()});
+        let mut boot = listed(9, Some(answer()));
+        boot.client_urls = vec![view.boot_endpoint().unwrap().into()];
+        view.etcd = reading(vec![boot.clone()]);
+        assert_eq!(json!(pod(&view).labels), labels);
+
+        view.etcd = reading(vec![boot, listed(7, Some(answer()))]);
+        assert_eq!(json!(pod(&view).labels), json!({}), "a member's EtcdMember was deleted");
+        for existing in [json!({}), json!({"app": "etcd"}), labels] {
+            let status = json!({"pod": {"image": "etcd:v3.6.16", "labels": existing}});
+            view.members = vec![seated("etcd:v3.6.16", status)];
+            assert_eq!(json!(pod(&view).labels), existing);
+        }
     }
 
     #[test]

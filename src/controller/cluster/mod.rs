@@ -6,6 +6,7 @@ mod observe;
 mod reconcile;
 mod remember;
 mod resources;
+mod server_names;
 mod status;
 #[cfg(test)]
 pub(crate) mod testing;

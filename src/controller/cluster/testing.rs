@@ -56,6 +56,7 @@ pub(crate) fn view(nodes: Vec<Node>) -> View {
         all_nodes: nodes.clone(),
         nodes,
         boot_node: None,
+        services: Vec::new(),
         service_ip: None,
         repository: "registry.example/etcd".into(),
         members: Vec::new(),

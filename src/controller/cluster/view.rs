@@ -24,7 +24,7 @@ use crate::error::{CaError, ControllerError, ReadError, Result};
 use crate::mode;
 use crate::nodes::{self, ips};
 use crate::objects::MemberExt as _;
-use crate::state::{Listed, Reading};
+use crate::state::{Listed, Reading, SelectingService};
 
 /// A view is too old to act on after this time, which is shorter than an intent's lifetime.
 const STALE_AFTER: Duration = Duration::from_secs(20);
@@ -43,6 +43,8 @@ pub(crate) struct View {
     pub(crate) nodes: Vec<Node>,
     /// The Node on which boot etcd runs, if it runs on one.
     pub(crate) boot_node: Option<String>,
+    /// The Services that may select the members. They are read only for a pivoted cluster.
+    pub(crate) services: Vec<SelectingService>,
     /// The address of the Service `kubernetes`, if the controller runs in a pod.
     pub(crate) service_ip: Option<IpAddr>,
     /// The repository of etcd's image.
@@ -282,6 +284,16 @@ impl View {
 
     pub(crate) fn is_boot_listed(&self) -> bool {
         self.boot_id().is_some_and(|id| self.by_id(id).is_some())
+    }
+
+    /// Whether boot etcd is a member that runs on a Node, and advertises a Service's address in
+    /// place of that Node's.
+    pub(crate) fn is_boot_behind_service(&self) -> bool {
+        let Some(boot_ip) = nodes::boot_ip(self.pivot.as_ref()) else { return false };
+        let Some(node) = self.boot_node.as_deref().and_then(|name| self.node(name)) else {
+            return false;
+        };
+        self.is_boot_listed() && !ips(node).contains(&boot_ip)
     }
 
     /// The member ID in an order, if that is for the cluster that responds.

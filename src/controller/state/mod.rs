@@ -11,6 +11,7 @@ mod published;
 mod reading;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use etcd_operator_plan::admission::Rejected;
 use etcd_operator_plan::lifecycle::leadership::Silence;
 use etcd_operator_plan::maintenance::comparison::Comparison;
 use etcd_operator_plan::membership::confirm::Confirmations;
-use etcd_operator_plan::{Gate, Observed, Plan, RemoteClient, StallTimer, Step};
+use etcd_operator_plan::{Gate, Observed, Plan, Preflight, RemoteClient, StallTimer, Step};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
 pub(crate) use health::Health;
 pub(crate) use published::{Applied, GuardImage, Guards, Published};
@@ -106,6 +107,22 @@ pub(crate) struct Caches {
     pub(crate) tracing_off_at: Option<Timestamp>,
     /// When no other EtcdCluster was last seen to be the datastore.
     pub(crate) unique_at: Option<Timestamp>,
+    pub(crate) services: ServiceCache,
+}
+
+/// The last list of the Services in the operator's namespace.
+#[derive(Default)]
+pub(crate) struct ServiceCache {
+    pub(crate) listed_at: Option<clock::Instant>,
+    pub(crate) services: Vec<SelectingService>,
+}
+
+/// A Service that routes its cluster IPs to the pods that its selector matches.
+#[derive(Clone)]
+pub(crate) struct SelectingService {
+    pub(crate) name: String,
+    pub(crate) ips: Vec<IpAddr>,
+    pub(crate) selector: BTreeMap<String, String>,
 }
 
 #[derive(Default)]
@@ -190,7 +207,7 @@ pub(crate) struct PreflightRun {
     pub(crate) id: String,
     pub(crate) requested_at: Timestamp,
     /// What failed in the run that this one repeats.
-    pub(crate) previous_failure: Option<String>,
+    pub(crate) previous_failure: Option<Preflight>,
 }
 
 pub(crate) struct GateCheck {

@@ -44,6 +44,10 @@ pub struct Order {
     /// Client URLs to query for the member list, in addition to those that the keeper has recorded.
     #[serde(default, rename = "ask")]
     pub peers: Vec<String>,
+    /// Whether etcd accepts a peer whose certificate lacks the address that it connects from. This
+    /// is not one of the [`EtcdSettings`], because a change must not restart etcd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub skip_peer_address_check: bool,
     /// A permission that is consumed by the first start that needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub permission: Option<Permission>,

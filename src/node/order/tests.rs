@@ -35,6 +35,7 @@ pub(crate) fn order(lineage: u64, sequence: u64) -> Order {
         drain: None,
         archive: None,
         finalize: false,
+        skip_peer_address_check: false,
         restart: None,
         keeper: None,
         adopt: None,

@@ -48,7 +48,7 @@ fn choose_first(o: &Observed) -> Plan {
         _ if !o.seats.is_empty() => {}
         Preflight::NotRun => return Plan::Do(Step::RunPreflight),
         Preflight::Pending { .. } => return Plan::wait(WaitFor::PreflightChecks),
-        Preflight::Failed { reason, message } => return Plan::hold(*reason, message.clone()),
+        Preflight::Failed { reason, message, .. } => return Plan::hold(*reason, message.clone()),
         Preflight::Passed => {}
     }
     if let Some(plan) = placement::assign(o, &[]) {

@@ -3,6 +3,7 @@
 mod boot;
 mod etcd;
 mod kubeadm;
+mod persistence;
 mod seat;
 mod space;
 
@@ -12,6 +13,7 @@ pub use boot::{Boot, BootDrain, BootHost, ClientCounts, Gate, RemoteClient, Snap
 pub use etcd::{Downgrade, Etcd, EtcdHealth, ListedMember, NOBODY, Stores, Unreachable};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
 pub use kubeadm::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
+pub use persistence::Persistence;
 pub use seat::{Address, KeeperBinary, KeeperView, RunsWith, Seat, is_data_lost};
 pub(crate) use space::LONGEST_DEFRAGMENTATION;
 pub use space::{Database, Defragment, Space};
@@ -240,5 +242,7 @@ pub enum Preflight {
         reason: HoldReason,
         /// What failed where, and the remedy.
         message: String,
+        /// Whether waiting can help.
+        persistence: Persistence,
     },
 }

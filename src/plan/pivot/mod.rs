@@ -81,7 +81,9 @@ fn before_the_first_change(
     match &o.preflight {
         Preflight::NotRun => return Some(Plan::Do(Step::RunPreflight)),
         Preflight::Pending { .. } => return Some(Plan::wait(WaitFor::PreflightChecks)),
-        Preflight::Failed { reason, message } => return Some(Plan::hold(*reason, message.clone())),
+        Preflight::Failed { reason, message, .. } => {
+            return Some(Plan::hold(*reason, message.clone()));
+        }
         Preflight::Passed => {}
     }
     if o.spec.preflight_only {

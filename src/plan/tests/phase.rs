@@ -11,18 +11,32 @@ fn phase(o: &Observed, plan: Plan) -> Option<PivotPhase> {
 }
 
 #[test]
-fn a_cluster_runs_once_a_new_member_votes_and_fails_if_it_is_blocked_before() {
+fn a_cluster_runs_once_a_new_member_votes_and_fails_before_only_if_waiting_cannot_help() {
     assert_eq!(Decision::of(&joined(3, 1)).phase, Running);
     let o = ready(1);
     assert_eq!(Decision::of(&o).phase, Creating, "a learner and boot etcd do not count");
     for (reason, expected) in [
         (HoldReason::EtcdUnreachable, Creating),
         (HoldReason::BootUnreachable, Creating),
+        (HoldReason::NoControlNode, Creating),
+        (HoldReason::NotEnoughNodes, Creating),
+        (HoldReason::CaSecretUnusable, Creating),
+        (HoldReason::PreflightFailed, Creating),
+        (HoldReason::HoldBootRemoval, Creating),
         (HoldReason::CaNotTrustedByBoot, Failed),
         (HoldReason::InvalidSpec, Failed),
     ] {
         assert_eq!(Decision::with(&o, Plan::hold(reason, "")).phase, expected, "{reason}");
     }
+}
+
+#[test]
+fn a_permanent_failure_of_the_preflight_checks_fails_the_cluster() {
+    let reason = HoldReason::PreflightFailed;
+    let persistence = crate::Persistence::Permanent;
+    let mut o = ready(1);
+    o.preflight = crate::Preflight::Failed { reason, message: String::new(), persistence };
+    assert_eq!(Decision::with(&o, Plan::hold(reason, "")).phase, Failed);
 }
 
 #[test]

@@ -48,7 +48,11 @@ fn a_failed_preflight_holds_with_its_own_reason_and_message() {
         HoldReason::BootTooOld,
         HoldReason::BootNotAlone,
     ] {
-        o.preflight = Preflight::Failed { reason, message: "cp2: port 2379 is taken".into() };
+        o.preflight = Preflight::Failed {
+            reason,
+            message: "cp2: port 2379 is taken".into(),
+            persistence: crate::Persistence::Transient,
+        };
         holds(&o, reason, "2379");
     }
 }

@@ -71,7 +71,7 @@ impl Bed {
         prereq::raise_sysctls()?;
         let store = images::seed(&layout, programs)?;
         if options.installer == Installer::Boot {
-            pki::create(&layout)?;
+            pki::create(&layout, options.boot_etcd)?;
             config::create_admin(&layout, options.family)?;
         }
         let handed_over = options.installer == Installer::Kubeadm;

@@ -26,9 +26,9 @@ impl Bed {
         )
     }
 
-    /// Like [`Self::install`], with the binary and the manifests of the release 90f1caf.
-    pub fn install_release(&self) -> Result<()> {
-        let release = binaries::tool(&self.layout, &["release"])?;
+    /// Like [`Self::install`], with the binary and the manifests of the release that this commit is.
+    pub fn install_release(&self, commit: &str) -> Result<()> {
+        let release = binaries::tool(&self.layout, &["release", commit])?;
         // The bed's overlay names deploy/ by a relative path.
         let root = self.layout.path("overlay");
         let overlay = Path::new(crate::Operator::Shipped.overlay()).join("kustomization.yaml");

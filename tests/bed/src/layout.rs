@@ -130,6 +130,17 @@ pub enum Installer {
     Kubeadm,
 }
 
+/// How boot etcd is set up.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum BootEtcd {
+    /// At its node's address, as in `docs/installers.md`.
+    #[default]
+    AtNodeAddress,
+    /// Behind a Service, as in [`crate::bootkube`].
+    Bootkube,
+}
+
 /// Which operator the bed runs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -177,6 +188,9 @@ pub struct Options {
     pub customized: bool,
     /// The node with boot etcd and the temporary control plane.
     pub boot_node: String,
+    /// How boot etcd is set up.
+    #[serde(default)]
+    pub boot_etcd: BootEtcd,
     /// What the temporary API server lists.
     pub api_server_etcd: ApiServerEtcd,
     /// Whether boot etcd has etcd's default of one learner at a time, with which a pivot takes
@@ -202,6 +216,7 @@ impl Default for Options {
             family: Family::Ipv4,
             customized: false,
             boot_node: "cp1".into(),
+            boot_etcd: BootEtcd::AtNodeAddress,
             api_server_etcd: ApiServerEtcd::All,
             one_learner: false,
             operator: Operator::Shipped,

@@ -9,6 +9,7 @@
 
 mod bed;
 pub mod binaries;
+pub mod bootkube;
 pub mod cgroup;
 pub mod cmd;
 mod config;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::family::Network;
 use crate::layout::{
-    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, KUBE_IMAGE,
+    API_PORT, ApiServerEtcd, BOOT_API_PORT, BOOT_CLIENT_PORT, BOOT_PEER_PORT, BootEtcd, KUBE_IMAGE,
     MAX_LEARNERS, NAMESPACE, Node, Options,
 };
 
@@ -32,8 +32,12 @@ pub fn boot(options: &Options, node: &Node) -> Vec<Manifest> {
         }
         ApiServerEtcd::BootOnly => vec![boot_client_url(node)],
     };
+    let etcd = match options.boot_etcd {
+        BootEtcd::AtNodeAddress => boot_etcd(options, node),
+        BootEtcd::Bootkube => crate::bootkube::boot_etcd(options),
+    };
     vec![
-        ("boot-etcd.yaml", boot_etcd(options, node)),
+        ("boot-etcd.yaml", etcd),
         (
             "boot-kube-apiserver.yaml",
             api_server(options, "boot-kube-apiserver", node, BOOT_API_PORT, &servers),

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::cmd::wait_for;
 use crate::error::{At, Error, Result};
-use crate::layout::{Installer, Layout, Node, Options, RUN, write};
+use crate::layout::{BOOT_CLIENT_PORT, BootEtcd, Installer, Layout, Node, Options, RUN, write};
 use crate::{cgroup, config, images, loop_disks, manifests, network, pki};
 
 /// Makes a node's disk: keys, configuration, images; on the boot node also the temporary control
@@ -45,7 +45,14 @@ pub fn create_temporary_control_plane(
         let path = layout.disk(node, "etc/kubernetes/manifests").join(file);
         write(&path, config::pretty(&manifest), 0o600)?;
     }
-    crate::relay::install(layout, options, node, &[manifests::boot_client_url(node)])
+    let endpoint = match options.boot_etcd {
+        BootEtcd::AtNodeAddress => manifests::boot_client_url(node),
+        BootEtcd::Bootkube => {
+            crate::bootkube::create_secrets(layout, node)?;
+            format!("https://127.0.0.1:{BOOT_CLIENT_PORT}")
+        }
+    };
+    crate::relay::install(layout, options, node, &[endpoint])
 }
 
 /// Switches a node on. Returns when its init runs; the kubelet follows in a second or two.

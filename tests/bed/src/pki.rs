@@ -10,7 +10,7 @@ use rcgen::{
 };
 
 use crate::error::{At, Error, Result};
-use crate::layout::{Layout, Node, Options, write};
+use crate::layout::{BootEtcd, Layout, Node, Options, write};
 
 /// Who a certificate is for.
 pub struct Subject<'a> {
@@ -30,11 +30,16 @@ pub struct Authority {
 
 /// Creates the cluster-wide files in `pki/`: both CAs, the service account keys and the client
 /// certificates.
-pub fn create(layout: &Layout) -> Result<()> {
+pub fn create(layout: &Layout, boot_etcd: BootEtcd) -> Result<()> {
     let dir = layout.path("pki");
     std::fs::create_dir_all(&dir).at(&dir)?;
-    create_authority(&dir, "ca", "etcdbed cluster CA")?;
-    create_authority(&dir, "etcd-ca", "etcdbed etcd CA")?;
+    match boot_etcd {
+        BootEtcd::AtNodeAddress => {
+            create_authority(&dir, "ca", "etcdbed cluster CA")?;
+            create_authority(&dir, "etcd-ca", "etcdbed etcd CA")?;
+        }
+        BootEtcd::Bootkube => crate::bootkube::create_authority(&dir)?,
+    }
     let key = KeyPair::generate()?;
     write(&dir.join("sa.key"), key.serialize_pem(), 0o600)?;
     write(&dir.join("sa.pub"), key.public_key_pem(), 0o644)?;
@@ -173,10 +178,14 @@ impl Authority {
     /// Writes `<file>.crt` and `<file>.key`. Both usages are set: etcd's servers are each other's
     /// clients.
     pub fn issue(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<()> {
-        let key = KeyPair::generate()?;
-        let certificate = leaf(subject)?.signed_by(&key, &self.issuer)?;
-        write(&dir.join(format!("{file}.crt")), certificate.pem(), 0o644)?;
-        write(&dir.join(format!("{file}.key")), key.serialize_pem(), 0o600)
+        write(&dir.join(format!("{file}.key")), KeyPair::generate()?.serialize_pem(), 0o600)?;
+        self.certify(dir, file, subject)
+    }
+
+    /// Writes `<file>.crt` for the existing key `<file>.key`.
+    pub(crate) fn certify(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<()> {
+        let certificate = leaf(subject)?.signed_by(&read_key(dir, file)?, &self.issuer)?;
+        write(&dir.join(format!("{file}.crt")), certificate.pem(), 0o644)
     }
 
     /// Returns an expired certificate, in PEM, for the existing key `<file>.key`.
@@ -184,13 +193,17 @@ impl Authority {
     /// # Errors
     /// If the key cannot be read.
     pub fn issue_expired(&self, dir: &Path, file: &str, subject: &Subject<'_>) -> Result<String> {
-        let path = dir.join(format!("{file}.key"));
-        let key = KeyPair::from_pem(&std::fs::read_to_string(&path).at(&path)?)?;
+        let key = read_key(dir, file)?;
         let mut params = leaf(subject)?;
         (params.not_before, params.not_after) =
             (rcgen::date_time_ymd(2020, 1, 1), rcgen::date_time_ymd(2021, 1, 1));
         Ok(params.signed_by(&key, &self.issuer)?.pem())
     }
+}
+
+fn read_key(dir: &Path, file: &str) -> Result<KeyPair> {
+    let path = dir.join(format!("{file}.key"));
+    Ok(KeyPair::from_pem(&std::fs::read_to_string(&path).at(&path)?)?)
 }
 
 fn leaf(subject: &Subject<'_>) -> Result<CertificateParams> {

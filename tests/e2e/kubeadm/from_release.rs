@@ -52,25 +52,36 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 #[ignore = "needs a test bed"]
 fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
     let fixture = Fixture::kubeadm(1);
-    adopt_with_the_release(&fixture, "50cd836");
-    fixture.until("the release records", LIMIT, || {
-        status(&fixture, "etcdbackup", "default")["recordings"][0]["windows"].is_array()
-    });
-    create_marker(&fixture, "lost");
-    kubectl(&fixture, &["delete", "configmap/lost", "-n", NAMESPACE]);
-    until_nodes_record(&fixture, 1);
-    // The upgrade's workload deletes objects too, which `undelete` would report as still missing.
-    std::thread::sleep(BETWEEN_ACCIDENTS);
-    upgrade(&fixture, || install_today(&fixture));
-
-    fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
-    fixture.assert_has_marker("lost");
+    upgrade_and_undelete(&fixture, "50cd836");
     assert!(fixture.cluster()["status"]["defaultBackup"].is_null());
     kubectl(&fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
     fixture.patch_spec(&json!({"defaultBackup": true}));
     fixture.until("one is created on request", LIMIT, || {
         get(&fixture, "etcdbackup", "default").is_object()
     });
+}
+
+#[test]
+#[ignore = "needs a test bed"]
+fn an_upgrade_from_0_4_0_keeps_the_history() {
+    upgrade_and_undelete(&Fixture::kubeadm(1), "6742636");
+}
+
+/// Deletes an object under the release, and brings it back after the upgrade.
+fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
+    adopt_with_the_release(fixture, release);
+    fixture.until("the release records", LIMIT, || {
+        status(fixture, "etcdbackup", "default")["recordings"][0]["windows"].is_array()
+    });
+    create_marker(fixture, "lost");
+    kubectl(fixture, &["delete", "configmap/lost", "-n", NAMESPACE]);
+    until_nodes_record(fixture, 1);
+    // The upgrade's workload deletes objects too, which `undelete` would report as still missing.
+    std::thread::sleep(BETWEEN_ACCIDENTS);
+    upgrade(fixture, || install_today(fixture));
+
+    fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
+    fixture.assert_has_marker("lost");
 }
 
 /// An upgrade replaces only a relay's worker, so this one keeps the release's supervisor, and the

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_operator_bed::{bootkube, node};
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use serde_json::Value;
 
@@ -25,6 +26,29 @@ impl Fixture {
             answer.unwrap().members.into_iter().map(|member| member.name).collect();
         names.sort();
         names
+    }
+
+    /// Waits until bootkube's Service has an endpoint for each of these members, and a client on a
+    /// node gets their names through it.
+    pub fn until_service_lists(&self, names: &[&str]) {
+        let selector = "--selector=kubernetes.io/service-name=etcd-service";
+        let readiness = "--output=jsonpath={.items[*].endpoints[*].conditions.ready}";
+        self.until("etcd-service selects the members", Duration::from_secs(300), || {
+            let listed = self.bed.kubectl(&["get", "endpointslices", "-A", selector, readiness]);
+            listed.is_ok_and(|ready| ready.matches("true").count() == names.len())
+        });
+        let script = format!(
+            "cd /etc/kubernetes/pki && etcdctl --endpoints https://{}:2379 --cacert etcd/ca.crt \
+             --cert apiserver-etcd-client.crt --key apiserver-etcd-client.key member list",
+            bootkube::SERVICE_IP
+        );
+        let client_node = self.bed.options().all().pop().unwrap();
+        self.until("etcd-service lists the members", Duration::from_secs(300), || {
+            let table = node::exec(&client_node, &["bash", "-c", &script]).unwrap_or_default();
+            let mut listed = Vec::from_iter(table.lines().filter_map(|row| row.split(", ").nth(2)));
+            listed.sort_unstable();
+            listed == names
+        });
     }
 
     /// Waits until all members have the same keyspace hash, and returns their cluster ID.

@@ -76,7 +76,7 @@ impl Fixture {
     #[must_use]
     pub fn released() -> Self {
         let fixture = Self::up(&direct(3));
-        fixture.bed.install_release().unwrap();
+        fixture.bed.install_release("90f1caf").unwrap();
         fixture
     }
 
@@ -165,7 +165,8 @@ impl Fixture {
         })
     }
 
-    fn up(options: &Options) -> Self {
+    /// A new bed without the operator.
+    pub fn up(options: &Options) -> Self {
         let layout = Layout::find(None).unwrap();
         down(&layout).unwrap();
         // Nodes would import the image that an earlier scenario left.

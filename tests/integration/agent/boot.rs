@@ -200,3 +200,27 @@ async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     })
     .await;
 }
+
+/// bootkube deletes the manifest once boot etcd has left the member list, and may be faster than
+/// the agent.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd and Kubernetes"]
+async fn boot_etcd_is_fenced_although_its_installer_has_deleted_its_manifest() {
+    let bed = Bed::up().await;
+    let _agent = bed.agent();
+    let (boot, second, drain) = two_voters(&bed).await;
+    let boot_id = drain.member_id.parse().unwrap();
+    let at_boot = bed.client(&boot).await;
+    let at_second = bed.client(&second).await;
+    let _watch = at_boot.hold_watch().await.unwrap();
+    let second_id = at_second.status(PATIENCE).await.unwrap().member_id;
+    let _ = at_boot.move_leader(second_id).await;
+
+    bed.patch(BOOT, json!({ "boot": { "drain": drain } })).await;
+    wait_for_journal(&bed, "Signalled").await;
+    std::fs::remove_file(bed.path("manifests/boot-etcd.yaml")).unwrap();
+    at_second.member_remove(boot_id).await.unwrap();
+    wait_for_journal(&bed, "Gone").await;
+
+    set_and_check_tombstone(&bed).await;
+}

@@ -88,6 +88,7 @@ fn seat() -> Seat {
             drain: None,
             archive: None,
             retire: false,
+            skip_peer_address_check: false,
         },
     }
 }

@@ -9,7 +9,7 @@ use etcd_operator_plan::lifecycle::certificates::{self as rule, Action, Issued, 
 use etcd_operator_types::url;
 use kube::ResourceExt as _;
 
-use crate::cluster::desired;
+use crate::cluster::server_names::ServerNames;
 use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::Result;
@@ -106,6 +106,7 @@ fn is_current(view: &View, ca: &Ca, issued: &Certificates, csr: &Csr, ips: &[IpA
         && serves(Some(&issued.client), Some(&csr.client), &[])
         && serves(issued.peer.as_ref(), csr.peer.as_ref(), ips)
         && serves(issued.server.as_ref(), csr.server.as_ref(), ips)
+        && issued.server.as_ref().is_none_or(|cert| ServerNames::of(view, ca).are_in(cert))
 }
 
 fn issue(
@@ -115,31 +116,18 @@ fn issue(
     csr: &Csr,
     ips: &[IpAddr],
 ) -> Result<Certificates, PkiError> {
-    let dns = service_names(view);
-    let sign = |csr: Option<&String>, usage| {
-        csr.map(|csr| ca.sign(csr, node, usage, Names { ips, dns: &dns }, view.now)).transpose()
+    let of_services = ServerNames::of(view, ca);
+    let server_ips = [ips, &of_services.ips].concat();
+    let server_names = Names { ips: &server_ips, dns: &of_services.dns };
+    let sign = |csr: Option<&String>, usage: Usage, names: Names<'_>| {
+        csr.map(|csr| ca.sign(csr, node, usage, names, view.now)).transpose()
     };
     Ok(Certificates {
         ca: ca.pem().to_owned(),
-        peer: sign(csr.peer.as_ref(), Usage::Peer)?,
-        server: sign(csr.server.as_ref(), Usage::Server)?,
+        peer: sign(csr.peer.as_ref(), Usage::Peer, Names { ips, dns: &[] })?,
+        server: sign(csr.server.as_ref(), Usage::Server, server_names)?,
         client: ca.sign(&csr.client, node, Usage::Client, Names::default(), view.now)?,
     })
-}
-
-/// The DNS names of a standalone cluster's Service.
-fn service_names(view: &View) -> Vec<String> {
-    if !view.mode.serves_applications {
-        return Vec::new();
-    }
-    let name = desired::client_name(view);
-    let qualified = format!("{name}.{}", view.cluster.namespace().unwrap_or_default());
-    vec![
-        name,
-        qualified.clone(),
-        format!("{qualified}.svc"),
-        format!("{qualified}.svc.cluster.local"),
-    ]
 }
 
 #[cfg(test)]
@@ -147,15 +135,16 @@ mod tests {
     use std::time::Duration;
 
     use etcd_operator_api::member::Role;
+    use etcd_operator_types::names::CLUSTER_LABEL;
     use k8s_openapi::api::core::v1::Node;
     use rcgen::{CertificateParams, KeyPair};
     use serde_json::json;
 
     use super::*;
     use crate::cluster::testing::{ca, member, node, view};
+    use crate::state::SelectingService;
 
-    #[test]
-    fn a_new_address_of_a_node_is_signed_once_and_one_that_another_node_claims_is_not() {
+    fn requests() -> Csr {
         let request = || {
             CertificateParams::default()
                 .serialize_request(&KeyPair::generate().unwrap())
@@ -163,7 +152,43 @@ mod tests {
                 .pem()
                 .unwrap()
         };
-        let csr = Csr { peer: Some(request()), server: Some(request()), client: request() };
+        Csr { peer: Some(request()), server: Some(request()), client: request() }
+    }
+
+    #[test]
+    fn only_a_service_that_selects_the_members_is_added_to_their_server_certificates() {
+        let ca = ca();
+        let mut member = member(Role::Member, json!({"csr": requests()}));
+        let mut view = view(vec![node("cp1", &["10.0.0.1"])]);
+        member.spec.certificates = renewed(&view, &ca, &member).unwrap();
+        let service_ip: IpAddr = "10.3.0.15".parse().unwrap();
+        let selecting = |cluster: String| SelectingService {
+            name: "etcd-service".into(),
+            ips: vec![service_ip],
+            selector: [(CLUSTER_LABEL.to_owned(), cluster)].into(),
+        };
+
+        view.services = vec![selecting("another".into())];
+        assert_eq!(renewed(&view, &ca, &member).unwrap(), None);
+
+        view.services = vec![selecting(view.name())];
+        let issued = renewed(&view, &ca, &member).unwrap().expect("the Service is new");
+        let (ips, dns) = pki::names(issued.server.as_ref().unwrap());
+        assert!(
+            ips.contains(&service_ip) && dns.contains(&"etcd-service".into()),
+            "{ips:?} {dns:?}"
+        );
+        assert!(!pki::covers(issued.peer.as_ref().unwrap(), &[service_ip]));
+
+        member.spec.certificates = Some(issued);
+        assert_eq!(renewed(&view, &ca, &member).unwrap(), None, "nothing is signed at rest");
+        view.services.clear();
+        assert_eq!(renewed(&view, &ca, &member).unwrap(), None, "nor while Services are unknown");
+    }
+
+    #[test]
+    fn a_new_address_of_a_node_is_signed_once_and_one_that_another_node_claims_is_not() {
+        let csr = requests();
         let (other_ca, ca, mut member) = (ca(), ca(), member(Role::Member, json!({"csr": csr})));
         let mut sign = |nodes: Vec<Node>| {
             renewed(&view(nodes), &ca, &member)

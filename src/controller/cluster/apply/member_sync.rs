@@ -104,7 +104,10 @@ async fn apply(context: &Context, view: &View, member: &EtcdMember, edit: &Edit)
             members::update_order(context, member, |order| order.drain = None).await
         }
         Edit::SetPeers(peers) => {
-            members::update_order(context, member, |order| order.peers.clone_from(peers)).await
+            members::update_order(context, member, |order| {
+                seats::set_peers(view, order, peers.clone())
+            })
+            .await
         }
         Edit::SetPod(candidate) => {
             members::update_seat(context, member, |seat| set_pod(view, seat, *candidate)).await

@@ -32,17 +32,17 @@ pub(crate) async fn repeat(
     result: &Preflight,
 ) -> Result<()> {
     let requested_at = attempt.preflight.as_ref().map(|run| run.requested_at);
-    match requested_at.and_then(|at| preflight::repeats(result, at, view.now)) {
-        Some(failure) => request(context, view, attempt, Some(failure.to_owned())).await,
-        None => Ok(()),
+    if requested_at.is_some_and(|at| preflight::repeats(result, at, view.now)) {
+        request(context, view, attempt, Some(result.clone())).await?;
     }
+    Ok(())
 }
 
 async fn request(
     context: &Context,
     view: &View,
     attempt: &mut PivotAttempt,
-    previous_failure: Option<String>,
+    previous_failure: Option<Preflight>,
 ) -> Result<()> {
     let ours = attempt.preflight.as_ref().map(|run| run.id.as_str());
     let theirs = participants(view)

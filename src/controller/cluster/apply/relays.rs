@@ -56,8 +56,13 @@ fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
     let own = url::https(Ipv4Addr::LOCALHOST.into(), own_port);
     let is_valid =
         |endpoint: &String| endpoint.starts_with("https://") && url::address(endpoint).is_some();
-    let endpoints: BTreeSet<String> =
-        listed.chain([own]).chain(possible).filter(is_valid).take(ENTRIES).collect();
+    let endpoints: BTreeSet<String> = listed
+        .chain([own])
+        .chain(boot_on_loopback(view))
+        .chain(possible)
+        .filter(is_valid)
+        .take(ENTRIES)
+        .collect();
     // An aborted pivot must leave no relay behind.
     let is_needed = view.mode.relay_has_client_port
         || view.is_boot_removed()
@@ -71,6 +76,13 @@ fn common_spec(view: &View, port: u16) -> Option<RelaySpec> {
         avoid: maintenance::avoided(view).iter().map(ToString::to_string).collect(),
         binary: None,
     })
+}
+
+/// A Service does not work after a cold start, because kube-proxy needs the API. The relay on boot
+/// etcd's node then reaches it at this URL.
+fn boot_on_loopback(view: &View) -> Option<String> {
+    let port = url::address(view.boot_endpoint()?)?.port();
+    view.is_boot_behind_service().then(|| url::https(Ipv4Addr::LOCALHOST.into(), port))
 }
 
 fn image(view: &View) -> Option<String> {

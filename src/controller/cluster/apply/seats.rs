@@ -74,9 +74,16 @@ pub(super) fn assign_id(view: &View, order: &mut OrderSpec, id: MemberId) {
     order.run = RunSpec::Run;
     order.cluster_id = view.cluster_id();
     order.member_id = Some(id.to_string());
-    order.peers = others.flat_map(|listed| listed.client_urls.clone()).collect();
+    set_peers(view, order, others.flat_map(|listed| listed.client_urls.clone()).collect());
     // A cluster is never bootstrapped twice.
     order.bootstrap = None;
+}
+
+pub(super) fn set_peers(view: &View, order: &mut OrderSpec, peers: Vec<String>) {
+    order.peers = peers;
+    // Such a boot etcd's certificate has the Service's address, but it connects from its node's.
+    // Its connections carry raft snapshots, and after a cold start they are the only ones that work.
+    order.skip_peer_address_check = view.is_boot_behind_service();
 }
 
 pub(super) async fn unseat(

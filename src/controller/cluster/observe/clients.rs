@@ -134,8 +134,11 @@ fn attribute_loopback(view: &View, listener: &str, counts: &mut Counts) {
     let (Some(address), Some(remotes)) = (url::address(listener), counts.get_mut(listener)) else {
         return;
     };
-    let ip = first_ip(view, &address.ip().to_string());
     let is_member = view.boot_endpoint().and_then(url::address) != Some(address);
+    // Boot etcd's address may be a Service's.
+    let boot_node = view.boot_node.as_deref().filter(|_| !is_member);
+    let boot_node_ip = boot_node.and_then(|name| ips(view.node(name)?).first().copied());
+    let ip = first_ip(view, &boot_node_ip.unwrap_or(address.ip()).to_string());
     let over_loopback =
         remotes.remove("127.0.0.1").unwrap_or(0) + remotes.remove("::1").unwrap_or(0);
     if over_loopback > FEW_OVER_LOOPBACK {

@@ -5,6 +5,7 @@
 pub(super) mod admission;
 mod api_servers;
 pub(super) mod boot;
+mod boot_node;
 mod ca;
 mod client_certificate;
 pub(super) mod clients;
@@ -20,6 +21,7 @@ pub(super) mod recovery;
 pub(super) mod relays;
 pub(super) mod rollout;
 pub(super) mod seats;
+mod services;
 pub(super) mod standalone;
 
 use std::sync::Arc;
@@ -81,9 +83,14 @@ async fn objects(
     let now = clock::now();
     let boot_ip = boot_ip(pivot.as_ref());
     let all_nodes = context.nodes.of(&cluster, &members, boot_ip, &mut caches.nodes).await?;
-    let boot_node = boot_ip
-        .and_then(|ip| all_nodes.iter().find(|node| ips(node).contains(&ip)))
-        .map(|node| node.name_any());
+    let boot_node = match boot_ip {
+        Some(boot_ip) => boot_node::find(context, boot_ip, &status, &members, &all_nodes).await?,
+        None => None,
+    };
+    let services = match pivot {
+        Some(_) => services::with_selector(context, &mut caches.services).await,
+        None => Vec::new(),
+    };
     let mode = mode::of(&cluster, &members);
     let subject = ca::Subject { cluster: &cluster, mode: &mode, members: &members, now };
     let ca = subject.read(context, connections).await?;
@@ -107,6 +114,7 @@ async fn objects(
         status,
         all_nodes,
         boot_node,
+        services,
         service_ip: std::env::var("KUBERNETES_SERVICE_HOST").ok().and_then(|ip| ip.parse().ok()),
         members,
         ca,

@@ -4,7 +4,7 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_node::contract::QUOTA_BYTES;
 use etcd_operator_plan::lifecycle::preflight::{
-    Agent, BootEtcd, BootProcess, BootStatus, Checks, ClusterFacts, EligibleNode,
+    Agent, BootEtcd, BootProcess, BootStatus, Checks, ClusterFacts, EligibleNode, FailedCheck,
 };
 use etcd_operator_plan::{HoldReason, Preflight};
 use etcd_operator_types::{EtcdVersion, Timestamp};
@@ -33,7 +33,7 @@ pub(super) fn result(view: &View, run: Option<&PreflightRun>) -> Preflight {
         boot: view.etcd.is_ok().then(|| boot_etcd(view)),
         boot_process: boot_process(view),
         requested_at: run.map(|run| run.requested_at),
-        previous_failure: run.and_then(|run| run.previous_failure.as_deref()),
+        previous_failure: run.and_then(|run| run.previous_failure.clone()),
         agents: run.map(agents).unwrap_or_default(),
     };
     checks.judge()
@@ -52,7 +52,7 @@ fn agent<'a>(member: &'a EtcdMember, id: &str) -> Agent<'a> {
     let status = member.status.as_ref();
     let answer =
         status.and_then(|status| status.preflight.as_ref()).filter(|answer| answer.id == id);
-    let failed = answer.iter().flat_map(|answer| &answer.checks).filter(|check| !check.ok);
+    let failed = answer.into_iter().flat_map(|answer| &answer.checks).filter(|check| !check.ok);
     let has_read_request =
         answer.is_some() || status.is_some_and(|status| status.observed_nonce == id);
     Agent {
@@ -61,7 +61,9 @@ fn agent<'a>(member: &'a EtcdMember, id: &str) -> Agent<'a> {
         clock: answer
             .and(status)
             .map(|status| Timestamp::from_millis(u64::try_from(status.clock_ms).unwrap_or(0))),
-        failed_checks: failed.map(|check| format!("{}: {}", check.name, check.message)).collect(),
+        failed_checks: failed
+            .map(|check| FailedCheck { name: &check.name, message: &check.message })
+            .collect(),
         problem: member.problem().filter(|_| has_read_request),
     }
 }

@@ -2,6 +2,7 @@
 
 use etcd_operator_types::{EtcdVersion, MinorVersion, url};
 
+use super::{failure, permanent_failure};
 use crate::lifecycle::member_sync::Listed;
 use crate::rollout::version::OLDEST;
 use crate::{HoldReason, Preflight, overrule};
@@ -63,10 +64,6 @@ pub struct BootProcess<'a> {
     pub message: &'a str,
 }
 
-fn failure(reason: HoldReason, message: String) -> Preflight {
-    Preflight::Failed { reason, message }
-}
-
 impl BootEtcd<'_> {
     pub(super) fn failure(&self) -> Option<Preflight> {
         self.other_members()
@@ -98,7 +95,7 @@ impl BootEtcd<'_> {
             self.quota >> 20
         );
         (database > self.quota / 100 * QUOTA_PERCENT)
-            .then(|| failure(HoldReason::PreflightFailed, message))
+            .then(|| permanent_failure(HoldReason::PreflightFailed, message))
     }
 
     fn wrong_version(&self) -> Option<Preflight> {
@@ -139,7 +136,7 @@ fn unusable_peer_url(member: &Listed<'_>) -> Option<Preflight> {
         "boot etcd's peer URL is {peer}; it must be https://<IP>:<port>, because DNS may depend on \
          this etcd; {remedy}"
     );
-    Some(failure(HoldReason::PreflightFailed, message))
+    Some(permanent_failure(HoldReason::PreflightFailed, message))
 }
 
 impl ApiServerClient {
@@ -182,6 +179,10 @@ impl BootProcess<'_> {
              boot etcd must be a static pod on that node, or be stopped by a command (pivot \
              --boot-command): {message}"
         );
-        (!has_process || !has_manifest).then(|| failure(HoldReason::BootProcessNotFound, message))
+        if has_process && !has_manifest {
+            return Some(permanent_failure(HoldReason::BootProcessNotFound, message));
+        }
+        // The agent may have looked while boot etcd was restarting.
+        (!has_process).then(|| failure(HoldReason::BootProcessNotFound, message))
     }
 }

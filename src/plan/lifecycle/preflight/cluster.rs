@@ -47,9 +47,7 @@ impl ClusterFacts<'_> {
             (HoldReason::PreflightFailed, self.restricted_namespace()),
             (HoldReason::InvalidSpec, self.pod_error.clone()),
         ];
-        checks
-            .into_iter()
-            .find_map(|(reason, message)| Some(Preflight::Failed { reason, message: message? }))
+        checks.into_iter().find_map(|(reason, message)| Some(super::failure(reason, message?)))
     }
 
     fn no_node(&self) -> Option<String> {

@@ -10,7 +10,7 @@ pub use boot::{ApiServerClient, BootEtcd, BootProcess, BootStatus};
 pub use cluster::{ClusterFacts, EligibleNode};
 use etcd_operator_types::Timestamp;
 
-use crate::{HoldReason, Preflight};
+use crate::{HoldReason, Persistence, Preflight};
 
 /// How far a node's clock may be from the controller's. etcd itself warns at 1 s, and a
 /// certificate is valid from a day before it was signed.
@@ -19,6 +19,9 @@ const CLOCK_SKEW: Duration = Duration::from_secs(10);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon failed checks are repeated, because their cause may have been fixed.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
+
+/// The agents' checks that judge a configuration. The others measure what can change by itself.
+const CONFIGURATION_CHECKS: [&str; 3] = ["BootData", "Image", "StaticPodPath"];
 
 /// Everything that the checks judge.
 #[derive(Clone, Debug)]
@@ -34,7 +37,7 @@ pub struct Checks<'a> {
     /// When this controller last asked the agents.
     pub requested_at: Option<Timestamp>,
     /// What failed in the run that is being repeated.
-    pub previous_failure: Option<&'a str>,
+    pub previous_failure: Option<Preflight>,
     /// The agents on boot etcd's node and on the eligible nodes that are Ready.
     pub agents: Vec<Agent<'a>>,
 }
@@ -49,9 +52,18 @@ pub struct Agent<'a> {
     /// The time on its node when it ran the checks, if it has.
     pub clock: Option<Timestamp>,
     /// The checks that failed.
-    pub failed_checks: Vec<String>,
+    pub failed_checks: Vec<FailedCheck<'a>>,
     /// The problem that it has reported since it was asked.
     pub problem: Option<String>,
+}
+
+/// A check that has failed on a node.
+#[derive(Clone, Copy, Debug)]
+pub struct FailedCheck<'a> {
+    /// Its name, such as `Disk`.
+    pub name: &'a str,
+    /// The cause and the remedy.
+    pub message: &'a str,
 }
 
 impl Checks<'_> {
@@ -63,14 +75,18 @@ impl Checks<'_> {
         }
         let Some(requested_at) = self.requested_at else { return Preflight::NotRun };
         // A repeated run changes nothing until all agents have answered.
-        let previous = self.previous_failure.map(failed);
+        let previous = self.previous_failure.clone();
         if !self.agents.iter().all(|agent| agent.is_asked) {
             return previous.unwrap_or(Preflight::NotRun);
         }
         let failures =
             sorted(self.agents.iter().flat_map(|agent| agent.failures(requested_at, self.now)));
         if !failures.is_empty() {
-            return failed(failures.join("; "));
+            let message = failures.join("; ");
+            if self.agents.iter().any(Agent::is_misconfigured) {
+                return permanent_failure(HoldReason::PreflightFailed, message);
+            }
+            return failed(message);
         }
         let silent = self.agents.iter().filter(|agent| agent.clock.is_none());
         let missing = sorted(silent.map(|agent| agent.node.to_owned())).join(", ");
@@ -92,6 +108,10 @@ impl Checks<'_> {
 }
 
 impl Agent<'_> {
+    fn is_misconfigured(&self) -> bool {
+        self.failed_checks.iter().any(|check| CONFIGURATION_CHECKS.contains(&check.name))
+    }
+
     fn failures(&self, requested_at: Timestamp, now: Timestamp) -> Vec<String> {
         let plausible = requested_at - CLOCK_SKEW..=now + CLOCK_SKEW;
         let clock = self.clock.filter(|clock| !plausible.contains(clock)).map(|clock| {
@@ -101,7 +121,9 @@ impl Agent<'_> {
                  synchronisation (chrony)"
             )
         });
-        let all = self.failed_checks.iter().chain(&clock).chain(&self.problem);
+        let checks =
+            self.failed_checks.iter().map(|check| format!("{}: {}", check.name, check.message));
+        let all = checks.chain(clock).chain(self.problem.clone());
         all.map(|why| format!("{}: {why}", self.node)).collect()
     }
 }
@@ -112,16 +134,23 @@ fn sorted(texts: impl Iterator<Item = String>) -> Vec<String> {
 }
 
 fn failed(message: impl Into<String>) -> Preflight {
-    Preflight::Failed { reason: HoldReason::PreflightFailed, message: message.into() }
+    failure(HoldReason::PreflightFailed, message.into())
 }
 
-/// The failure to keep showing, if it is time to ask the agents again.
+fn failure(reason: HoldReason, message: String) -> Preflight {
+    Preflight::Failed { reason, message, persistence: Persistence::of(reason) }
+}
+
+/// A failure with a permanent cause, for a reason that also has transient ones.
+fn permanent_failure(reason: HoldReason, message: String) -> Preflight {
+    Preflight::Failed { reason, message, persistence: Persistence::Permanent }
+}
+
+/// Whether it is time to ask the agents again after this result.
 #[must_use]
-pub fn repeats(result: &Preflight, requested_at: Timestamp, now: Timestamp) -> Option<&str> {
-    let Preflight::Failed { reason: HoldReason::PreflightFailed, message } = result else {
-        return None;
-    };
-    (now.since(requested_at) > REPEAT_AFTER).then_some(message)
+pub fn repeats(result: &Preflight, requested_at: Timestamp, now: Timestamp) -> bool {
+    matches!(result, Preflight::Failed { reason: HoldReason::PreflightFailed, .. })
+        && now.since(requested_at) > REPEAT_AFTER
 }
 
 /// The disk space that a member needs, in bytes: the database, a snapshot of it that is being

@@ -76,7 +76,7 @@ fn run(boot: &mut BootEtcd<'_>, version: &str, minor: u32) {
 
 #[track_caller]
 fn fails(result: Preflight, expected: HoldReason, text: &str) {
-    let Preflight::Failed { reason, message } = result else { panic!("{result:?}") };
+    let Preflight::Failed { reason, message, .. } = result else { panic!("{result:?}") };
     assert_eq!(reason, expected, "{message}");
     assert_contains(Some(message), text);
 }
@@ -174,18 +174,21 @@ fn the_agents_are_asked_and_awaited_for_a_minute() {
         |age| after(|c| (c.agents[1].clock, c.requested_at) = (None, Some(NOW - secs(age))));
     assert_eq!(silent(60), Preflight::Pending { missing: "cp2".into() });
     fails(silent(61), HoldReason::PreflightFailed, "the agent on cp2 does not respond");
-    assert_eq!(after(|c| (c.agents[1].clock, c.previous_failure) = (None, Some("x"))), failed("x"));
     assert_eq!(
-        after(|c| (c.agents[1].is_asked, c.previous_failure) = (false, Some("x"))),
+        after(|c| (c.agents[1].clock, c.previous_failure) = (None, Some(failed("x")))),
         failed("x")
     );
-    assert_eq!(after(|c| c.previous_failure = Some("x")), Preflight::Passed);
+    assert_eq!(
+        after(|c| (c.agents[1].is_asked, c.previous_failure) = (false, Some(failed("x")))),
+        failed("x")
+    );
+    assert_eq!(after(|c| c.previous_failure = Some(failed("x"))), Preflight::Passed);
 }
 
 #[test]
 fn each_failure_on_a_node_is_reported_once() {
     let result = after(|c| {
-        c.agents[0].failed_checks = vec!["Disk: full".into()];
+        c.agents[0].failed_checks = vec![FailedCheck { name: "Disk", message: "full" }];
         c.agents[1].problem = Some("Bad: manifest".into());
         c.agents.push(c.agents[0].clone());
     });
@@ -198,12 +201,28 @@ fn each_failure_on_a_node_is_reported_once() {
 
 #[test]
 fn failed_checks_are_repeated_after_thirty_seconds() {
-    assert_eq!(repeats(&failed("x"), NOW, NOW + secs(31)), Some("x"));
-    assert_eq!(repeats(&failed("x"), NOW, NOW + secs(30)), None);
-    assert_eq!(repeats(&Preflight::Passed, NOW, NOW + secs(31)), None);
+    assert!(repeats(&failed("x"), NOW, NOW + secs(31)));
+    assert!(!repeats(&failed("x"), NOW, NOW + secs(30)));
+    assert!(!repeats(&Preflight::Passed, NOW, NOW + secs(31)));
 }
 
 #[test]
 fn a_member_needs_twice_its_database_and_space_for_the_log() {
     assert_eq!(space_for(100 << 20), 456 << 20);
+}
+
+#[test]
+fn only_a_check_of_the_configuration_fails_permanently() {
+    for (name, expected) in [
+        ("Reach", Persistence::Transient),
+        ("Disk", Persistence::Transient),
+        ("BootData", Persistence::Permanent),
+        ("Image", Persistence::Permanent),
+    ] {
+        let result = after(|checks| {
+            checks.agents[1].failed_checks = vec![FailedCheck { name, message: "" }]
+        });
+        let Preflight::Failed { persistence, .. } = result else { panic!("{result:?}") };
+        assert_eq!(persistence, expected, "{name}");
+    }
 }

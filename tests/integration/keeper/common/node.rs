@@ -74,6 +74,7 @@ impl Node {
             drain: None,
             archive: None,
             finalize: false,
+            skip_peer_address_check: false,
             restart: None,
             keeper: None,
         };

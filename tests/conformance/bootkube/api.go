@@ -1,0 +1,74 @@
+package main
+
+import (
+	"bytes"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+)
+
+var errNotFound = errors.New("not found")
+
+// apiClient calls the Kubernetes API with plain JSON, and repeats nothing.
+type apiClient struct {
+	server string
+	client *http.Client
+}
+
+func newAPIClient(server string, config *tls.Config) apiClient {
+	return apiClient{server, &http.Client{Transport: &http.Transport{TLSClientConfig: config}, Timeout: waitLimit}}
+}
+
+// loadTLS reads NAME.crt, NAME.key and a CA.
+func loadTLS(name, caFile string) *tls.Config {
+	files := transport.TLSInfo{CertFile: name + ".crt", KeyFile: name + ".key", TrustedCAFile: caFile}
+	config, err := files.ClientConfig()
+	exitOn(err)
+	return config
+}
+
+func (api apiClient) call(method, path string, body []byte) ([]byte, error) {
+	request, err := http.NewRequest(method, api.server+path, bytes.NewReader(body))
+	exitOn(err)
+	request.Header.Set("Content-Type", "application/json")
+	response, err := api.client.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	answer, err := io.ReadAll(response.Body)
+	if response.StatusCode == http.StatusNotFound {
+		return nil, fmt.Errorf("%s %s: %w", method, path, errNotFound)
+	}
+	if response.StatusCode >= http.StatusMultipleChoices {
+		return nil, fmt.Errorf("%s %s: %s: %s", method, path, response.Status, answer)
+	}
+	return answer, err
+}
+
+// create posts a file, and exits if that fails.
+func (api apiClient) create(path, file string) {
+	object, err := os.ReadFile(file)
+	exitOn(err)
+	_, err = api.call(http.MethodPost, path, object)
+	exitOn(err)
+}
+
+// clusterIP reads a Service's address, and exits if that fails.
+func (api apiClient) clusterIP(path string) string {
+	body, err := api.call(http.MethodGet, path, nil)
+	exitOn(err)
+	return decode[struct{ Spec struct{ ClusterIP string } }](body).Spec.ClusterIP
+}
+
+func decode[Object any](body []byte) Object {
+	var object Object
+	exitOn(json.Unmarshal(body, &object))
+	return object
+}

@@ -1,0 +1,43 @@
+//! A cluster that release 0.4.0 pivoted is upgraded to today's operator.
+
+use std::time::Duration;
+
+use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::{ApiServerEtcd, Options};
+use sha2::{Digest as _, Sha256};
+
+use crate::support::Fixture;
+use crate::support::objects::status;
+
+const LIMIT: Duration = Duration::from_secs(600);
+
+/// The members of a new pivot have labels that those of 0.4.0 lack.
+#[test]
+#[ignore = "needs a test bed"]
+fn the_upgrade_restarts_no_member() {
+    let options = Options { nodes: 1, api_server_etcd: ApiServerEtcd::All, ..Options::default() };
+    let fixture = Fixture::up(&options);
+    fixture.bed.install_release("6742636").unwrap();
+    fixture.pivot(1);
+    fixture.wait_for("Ready", LIMIT);
+    let node = fixture.bed.options().boot().unwrap();
+    let manifest = fixture.bed.layout.disk(&node, "etc/kubernetes/manifests/etcd-kube-etcd.yaml");
+    let member = || {
+        (faults::find(&node, Process::Etcd).unwrap(), std::fs::read_to_string(&manifest).unwrap())
+    };
+    let keeper_binary =
+        || status(&fixture, "etcdmember", "kube-etcd-cp1")["keeper"]["binary"].take();
+    let before = member();
+
+    fixture.bed.install().unwrap();
+    let binary = std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap();
+    let digest = format!("{:x}", Sha256::digest(binary));
+    fixture.until("the keeper is upgraded", LIMIT, || keeper_binary() == digest);
+    fixture.wait_for("KeepersCurrent", LIMIT);
+    // An outdated pod would leave a step or a hold in the message.
+    fixture.until("the controller has nothing to do", LIMIT, || {
+        let status = fixture.cluster()["status"].take();
+        status.is_object() && status["message"].as_str().is_none_or(str::is_empty)
+    });
+    assert_eq!(member(), before);
+}
