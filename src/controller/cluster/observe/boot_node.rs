@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use etcd_operator_api::member::BootSpec;
 use etcd_operator_api::{EtcdClusterStatus, EtcdMember};
 use etcd_operator_types::url;
 use k8s_openapi::api::core::v1::Node;
@@ -25,8 +26,10 @@ pub(super) async fn find(
         return Ok(Some(node.name_any()));
     }
     // The installer deletes its Service before the operator has archived boot etcd's data, so the
-    // Service is consulted only until the checks have passed.
-    if status.has_passed_preflight() {
+    // Service is consulted only until the first request to boot etcd's agent.
+    let mut boot_specs = members.iter().filter_map(|member| member.spec.boot.as_ref());
+    let is_removed = status.pivot.as_ref().is_some_and(|pivot| pivot.boot_removed.is_some());
+    if is_removed || status.has_passed_preflight() && boot_specs.all(BootSpec::is_begun) {
         return Ok(recorded_node(boot_ip, members));
     }
     match services::endpoint_behind(context, boot_ip).await? {
@@ -38,7 +41,8 @@ pub(super) async fn find(
 /// The Node that boot etcd's EtcdMember names, unless that object is left from another boot etcd.
 fn recorded_node(boot_ip: IpAddr, members: &[EtcdMember]) -> Option<String> {
     members.iter().find_map(|member| {
-        let endpoint = url::address(&member.spec.boot.as_ref()?.client_endpoint)?;
+        let boot = member.spec.boot.as_ref().filter(|boot| boot.is_begun())?;
+        let endpoint = url::address(&boot.client_endpoint)?;
         let is_current = endpoint.ip() == boot_ip && !member.spec.node_gone;
         is_current.then(|| member.spec.node_name.clone())
     })
