@@ -56,7 +56,7 @@ impl Mode {
                 "if you restored it by hand and no member runs on the old data, run \
                  `etcd-operator release --local` here",
             ),
-            kubeadm: Some(Kubeadm::new(kubeadm, &args.data, args.timing.stall)),
+            kubeadm: Some(Kubeadm::new(kubeadm, &paths, args.timing.stall)),
             paths: paths.with_kubeadm(&args.data),
         }
     }

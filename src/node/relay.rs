@@ -30,6 +30,10 @@ pub struct Status {
     /// On a kubeadm node, whether the relay listens on etcd's loopback port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_taken_over: bool,
+    /// On a kubeadm node, whether the relay also finds the keeper's flag outside of `/run`. Relays
+    /// before 0.5.0 do not.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub reads_held_on_disk: bool,
     /// Whether an API server is served: the clients of its port have an open watch, and have
     /// completed a transaction since this worker began to listen there. An API server does both
     /// within 10 s, and tools do not. It is false for a moment while the watches move.
@@ -49,13 +53,6 @@ pub struct Status {
     /// since. Its successor in an upgrade must accept them too.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted: BTreeSet<u64>,
-}
-
-/// The name to which the keeper renames its file `held` after a failed takeover. The relay then
-/// closes the connections of etcd's loopback port.
-#[must_use]
-pub fn failed_takeover(held: &Path) -> PathBuf {
-    held.with_extension("failed")
 }
 
 /// The port of the relay that is installed in the cluster's directory `dir`.

@@ -163,7 +163,7 @@ impl TlsPolicy {
 pub struct Kubeadm {
     /// The loopback address at which the API server expects etcd.
     pub address: SocketAddr,
-    /// The relay listens there while this file of the keeper exists.
+    /// The relay listens there while the keeper's flag is set. This is the flag's file in `/run`.
     pub held: PathBuf,
     /// The addresses at which the node's own member may listen, in the order in which they are
     /// tried.

@@ -2,8 +2,9 @@
 //! node it runs on.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use etcd_operator_node::kubeadm::HeldFlag;
 use etcd_operator_types::url::address;
 
 use crate::files::Config;
@@ -21,7 +22,7 @@ pub(crate) struct Mode {
 /// etcd's loopback port, which the relay has while the keeper runs the member.
 pub(crate) struct EtcdPort {
     pub(crate) address: SocketAddr,
-    /// The file that exists while the keeper runs the member.
+    /// The usual file of the [`HeldFlag`].
     pub(crate) held: PathBuf,
 }
 
@@ -46,8 +47,10 @@ impl Mode {
     }
 
     /// Whether the API server is connected directly to kubeadm's etcd at the moment.
-    pub(crate) fn is_bypassed(&self) -> bool {
-        self.etcd_port.as_ref().is_some_and(|etcd| !etcd.held.exists())
+    pub(crate) fn is_bypassed(&self, operator_dir: &Path) -> bool {
+        self.etcd_port
+            .as_ref()
+            .is_some_and(|etcd| !HeldFlag::new(&etcd.held, operator_dir).is_set())
     }
 
     /// The client URLs at which the relay dials a member. An adopted member may also advertise

@@ -1,14 +1,13 @@
 //! What the keeper knows about kubeadm's manifest, and whether it runs the member itself.
 
-use std::path::Path;
+use std::io;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
-use etcd_operator_node::files::{Stamp, remove_if_there, stamp};
-use etcd_operator_node::kubeadm::{Arguments, Listeners, Manifest};
-use etcd_operator_node::relay::{Status, failed_takeover};
+use etcd_operator_node::files::{Stamp, stamp};
+use etcd_operator_node::kubeadm::{Arguments, HeldFlag, Listeners, Manifest};
+use etcd_operator_node::relay::Status;
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
 use etcd_operator_node::{disk, identity};
 use etcd_operator_types::{EtcdVersion, KeeperReason};
@@ -29,6 +28,7 @@ const RELAY_POLL: Duration = Duration::from_millis(250);
 /// The keeper's view of a kubeadm node.
 pub struct Kubeadm {
     pub(super) args: KubeadmArgs,
+    pub(super) held: HeldFlag,
     /// See [`crate::clock::Timing::stall`].
     stall: Duration,
     stamp: Stamp,
@@ -53,14 +53,15 @@ pub struct Kubeadm {
 }
 
 impl Kubeadm {
-    pub fn new(args: KubeadmArgs, data: &Path, stall: Duration) -> Self {
+    pub fn new(args: KubeadmArgs, paths: &Paths, stall: Duration) -> Self {
         Self {
+            held: HeldFlag::new(&args.held, &paths.dir),
             args,
             stall,
             stamp: None,
             manifest: None,
             error: None,
-            data_dir: DataDirWatch::new(data),
+            data_dir: DataDirWatch::new(&paths.data),
             absent_since: None,
             failing_since: None,
             was_stopped: false,
@@ -182,26 +183,23 @@ impl Kubeadm {
         }
     }
 
-    /// Whether the keeper has been running the member in this boot. A reboot removes the file
-    /// `held`, and `kubeadm reset` removes the state, so both are needed.
+    /// Whether the keeper has been running the member in this boot. A reboot clears the
+    /// flag, and `kubeadm reset` removes the state, so both are needed.
     fn is_held(&self, state: &State) -> bool {
-        state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.holds) && self.args.held.exists()
+        state.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.holds) && self.held.is_set()
     }
 
-    /// Creates or removes the file that tells the relay to take the API server's port. After a
-    /// failed takeover it is renamed instead, so that the relay also closes its connections.
+    /// Tells the relay whether to take the API server's port. After a failed takeover the relay also
+    /// closes its connections.
     pub fn mark_held(&self, is_held: bool) -> io::Result<()> {
-        let (held, failed) = (&self.args.held, failed_takeover(&self.args.held));
         let result = if is_held {
-            remove_if_there(&failed).and_then(|_| fs::write(held, ""))
+            self.held.set()
         } else if self.trial_failure().is_some() {
-            fs::rename(held, failed)
+            self.held.fail()
         } else {
-            remove_if_there(held).map(drop)
+            self.held.clear()
         };
-        result.inspect_err(|error| {
-            tracing::error!(%error, path = %held.display(), "cannot signal the relay");
-        })
+        result.inspect_err(|error| tracing::error!(%error, "cannot signal the relay"))
     }
 
     /// Restarts the time after which a member that is down is left to kubeadm's pod.
@@ -246,7 +244,14 @@ pub fn request(paths: &Paths, order: Option<&Order>, state: &State) -> Request {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
+
+    fn paths(dir: &Path) -> Paths {
+        Paths::of(dir.into(), dir.into())
+    }
 
     fn args(dir: &Path) -> KubeadmArgs {
         KubeadmArgs {
@@ -263,7 +268,7 @@ mod tests {
         let (args, mut state) = (args(dir.path()), State::default());
         let open = state.kubeadm.get_or_insert_default();
         (open.holds, open.is_on_trial) = (true, true);
-        let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
+        let mut kubeadm = Kubeadm::new(args.clone(), &paths(dir.path()), Duration::ZERO);
         kubeadm.note_interrupted_trial(&state);
         assert_eq!(kubeadm.trial_failure(), None);
 
@@ -280,13 +285,13 @@ mod tests {
         let file = dir.path().join("etcd.yaml");
         fs::write(&file, include_str!("../../../tests/fixtures/kubeadm/etcd.yaml")).unwrap();
         let args = args(dir.path());
-        let mut kubeadm = Kubeadm::new(args.clone(), dir.path(), Duration::ZERO);
+        let mut kubeadm = Kubeadm::new(args.clone(), &paths(dir.path()), Duration::ZERO);
         assert_eq!(kubeadm.manifest(), ManifestFact::Original);
 
         fs::write(&file, "spec: [").unwrap();
         assert_eq!(kubeadm.manifest(), ManifestFact::Original);
         // Without an earlier reading, the keeper waits and can say why.
-        let mut restarted = Kubeadm::new(args, dir.path(), Duration::ZERO);
+        let mut restarted = Kubeadm::new(args, &paths(dir.path()), Duration::ZERO);
         assert_eq!(restarted.manifest(), ManifestFact::BrieflyAbsent);
         assert!(restarted.error.unwrap().contains("not valid YAML"));
 

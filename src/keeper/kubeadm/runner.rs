@@ -103,6 +103,11 @@ impl Kubeadm {
         keeper: &mut Keeper,
         running: &Running,
     ) -> ControlFlow<StopCause> {
+        // The API server has no etcd without the flag, so a write that has failed is repeated. The
+        // first failure is in the log.
+        if !self.held.is_set() {
+            let _ = self.held.set();
+        }
         self.advance_trial(keeper, running).await;
         let (order, state) = (keeper.order.as_ref(), &keeper.file.state);
         let facts = match request(&keeper.paths, order, state) {
@@ -150,7 +155,7 @@ impl Kubeadm {
             (state.holds, state.since_ms) = (is_held, now().as_millis());
             keeper.save("who runs the member");
         }
-        // A failure is logged, and the next decision tries again.
+        // A failure is logged, and the next decision or check tries again.
         let _ = self.mark_held(is_held);
         if is_held {
             self.readiness = None;

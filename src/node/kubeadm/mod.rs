@@ -1,6 +1,7 @@
 //! A node on which kubeadm has set up etcd. See `docs/design/kubeadm.md`.
 
 mod arguments;
+mod held;
 mod listeners;
 mod manifest;
 mod stand_in;
@@ -10,9 +11,11 @@ mod testing;
 mod yaml;
 
 pub use arguments::{Arguments, Listeners};
+pub use held::HeldFlag;
 pub use manifest::{Manifest, ManifestError};
 pub use stand_in::{StandIn, install_stand_in, restore_original};
 pub use supported::{Certificates, Member, Unsupported};
+pub use yaml::decode as decode_yaml;
 
 /// The name of kubeadm's manifest in the static pod directory.
 pub const MANIFEST: &str = "etcd.yaml";
@@ -20,5 +23,5 @@ pub const MANIFEST: &str = "etcd.yaml";
 pub const EXCHANGED: &str = ".etcd.yaml.exchange";
 /// A directory on the node that a reboot empties.
 pub const RUN_DIR: &str = "/run/etcd-operator";
-/// The file that exists while the keeper runs the member.
+/// The file that exists while the keeper runs the member. See [`HeldFlag`].
 pub const HELD: &str = "/run/etcd-operator/held";

@@ -8,7 +8,11 @@ use serde_saphyr::DuplicateKeyPolicy;
 
 use super::ManifestError;
 
-pub(super) fn decode(bytes: &[u8]) -> Result<Value, ManifestError> {
+/// Decodes a file as Go's `sigs.k8s.io/yaml` does, which the kubelet and etcd use.
+///
+/// # Errors
+/// When the bytes are neither JSON nor YAML.
+pub fn decode(bytes: &[u8]) -> Result<Value, ManifestError> {
     let text = text(bytes).ok_or_else(|| {
         io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16")
     })?;

@@ -6,16 +6,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use etcd_operator_node::kubeadm::HeldFlag;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::mode::EtcdPort;
 use crate::serve::Server;
-use crate::status::failed_takeover;
 use crate::upstream::Upstream;
 
-/// How often the keeper's file is checked. It is on a file system in memory.
+/// How often the keeper's flag is checked. The kernel answers that from memory.
 const POLL: Duration = Duration::from_millis(50);
 /// How often the port is tried while kubeadm's etcd has it. An API server whose connection is
 /// refused waits a second before it tries again.
@@ -32,10 +32,11 @@ pub(super) async fn accept(
     let Some(EtcdPort { address, held }) = &upstream.mode.etcd_port else {
         return std::future::pending().await;
     };
+    let held = HeldFlag::new(held, &upstream.operator_dir);
     let (mut listener, mut tries, mut close) = (None, 0_u32, CancellationToken::new());
     loop {
-        if !held.exists() {
-            if failed_takeover(held).exists() {
+        if !held.is_set() {
+            if held.has_failed() {
                 std::mem::take(&mut close).cancel();
             }
             (listener, tries) = (None, 0);

@@ -72,7 +72,7 @@ impl Trial {
         if let Some(client) = upstream.clients.regression() {
             return Some(format!("it refused a client that the previous binary served: {client}"));
         }
-        if was_served || upstream.mode.is_bypassed() {
+        if was_served || upstream.mode.is_bypassed(&upstream.operator_dir) {
             return None;
         }
         // Refusals count even if the previous worker served no API server, because after a reboot

@@ -54,7 +54,8 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
     let pem = Pem::read(&args.paths.pki(), config.tls.clone())?;
     let state = files::read::<State>(&args.paths.state()).ok().flatten().unwrap_or_default();
     let slots = SlotKeys::new(&config.node, &args.slots);
-    let upstream = Arc::new(Upstream::new(config, &state, pem.parse(&clients)?, clients));
+    let tls = pem.parse(&clients)?;
+    let upstream = Arc::new(Upstream::new(args.paths.dir.clone(), config, &state, tls, clients));
     let server = Arc::new(Server::new(Arc::clone(&upstream), slots));
     let socket = std::net::TcpListener::from(io::stdin().as_fd().try_clone_to_owned()?);
     socket.set_nonblocking(true)?;

@@ -7,6 +7,7 @@ mod view;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -39,6 +40,8 @@ pub(crate) struct Upstream {
     pub(crate) tls: watch::Sender<Tls>,
     /// Whether the relay listens on etcd's loopback port.
     pub(crate) has_taken_over: AtomicBool,
+    /// The cluster's directory on the node.
+    pub(crate) operator_dir: PathBuf,
     pub(crate) mode: Mode,
     view: Mutex<View>,
     route: watch::Sender<Route>,
@@ -47,12 +50,19 @@ pub(crate) struct Upstream {
 }
 
 impl Upstream {
-    pub(crate) fn new(config: Config, state: &State, tls: Tls, clients: Arc<Clients>) -> Self {
+    pub(crate) fn new(
+        operator_dir: PathBuf,
+        config: Config,
+        state: &State,
+        tls: Tls,
+        clients: Arc<Clients>,
+    ) -> Self {
         Self {
             metrics: Metrics::new(),
             clients,
             tls: watch::Sender::new(tls),
             has_taken_over: AtomicBool::new(false),
+            operator_dir,
             mode: Mode::of(&config),
             view: Mutex::new(View::new(config, state)),
             route: watch::Sender::new(Route::default()),
@@ -128,7 +138,8 @@ impl Upstream {
     pub(crate) fn status(&self) -> Status {
         let has_taken_over = self.has_taken_over.load(Ordering::Relaxed);
         let status = lock(&self.view).status(&self.route.borrow());
-        self.clients.report(Status { has_taken_over, ..status })
+        let reads_held_on_disk = self.mode.etcd_port.is_some();
+        self.clients.report(Status { has_taken_over, reads_held_on_disk, ..status })
     }
 
     /// Whether a member at one of these addresses is fit.

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{get, object, status};
-use crate::support::on_node::{OPERATOR, keeper_state};
+use crate::support::on_node::{OPERATOR, keeper_state, occupy_port};
 use crate::support::user::User;
 use crate::support::{Fixture, text_of};
 
@@ -19,10 +19,8 @@ fn kubernetes_1_30_is_adopted_with_the_chart_although_the_agent_is_late() {
     let refused = user.attempt("etcd-operator adopt --image other.test/operator:1");
     assert!(text_of(&refused).contains("use its values") && refused.status.code() == Some(6));
 
-    // A full file system keeps the check from passing.
-    let run = |script| etcd_operator_bed::node::exec(node, &["sh", "-ec", script]).unwrap();
-    run("mkdir -p /run/etcd-operator; mount -t tmpfs -o size=4k full /run/etcd-operator; \
-         echo ballast > /run/etcd-operator/ballast");
+    // A port that is in use keeps the check from passing.
+    let listener = occupy_port(node, 2382);
     let pods = || fixture.files(node, "etc/kubernetes/manifests").len();
     assert_eq!(user.attempt("etcd-operator adopt --check").status.code(), Some(3));
     assert_eq!(pods(), 4, "the pods of the failed check are left");
@@ -33,7 +31,7 @@ fn kubernetes_1_30_is_adopted_with_the_chart_although_the_agent_is_late() {
         status(fixture, "etcdmember", "kube-etcd-cp1")["kubeadm"]["installed"] == false
     });
     assert_eq!(pods(), 4);
-    run("rm /run/etcd-operator/ballast");
+    drop(listener);
 
     fixture.bed.apply(&object("EtcdCluster", "kube-etcd", &json!({"kubeadm": {}}))).unwrap();
     miss_the_first_takeover(fixture, node);

@@ -3,7 +3,7 @@
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::node;
 
-use crate::support::on_node::doctor;
+use crate::support::on_node::{doctor, occupy_port};
 use crate::support::{Fixture, space, text_of};
 
 /// Runs a check that must fail and print these texts.
@@ -44,16 +44,13 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
     let client = "/etc/kubernetes/ssl/apiserver-etcd-client";
     shell(&format!(
         "for kind in crt key; do cp {client}.$kind /var/lib/saved.$kind; \
-         cp /etc/kubernetes/ssl/apiserver-kubelet-client.$kind {client}.$kind; done; \
-         mkdir -p /run/etcd-operator; mount -t tmpfs -o size=4k full /run/etcd-operator; \
-         echo ballast > /run/etcd-operator/ballast"
+         cp /etc/kubernetes/ssl/apiserver-kubelet-client.$kind {client}.$kind; done"
     ));
-    assert_finds(&fixture, &["apiserver-etcd-client.crt", "cannot write to /run/etcd-operator"]);
+    let listener = occupy_port(node, 2382);
+    assert_finds(&fixture, &["apiserver-etcd-client.crt", "etcd needs 127.0.0.1:2382"]);
 
-    shell(&format!(
-        "for kind in crt key; do cp /var/lib/saved.$kind {client}.$kind; done; \
-         rm /run/etcd-operator/ballast"
-    ));
+    shell(&format!("for kind in crt key; do cp /var/lib/saved.$kind {client}.$kind; done"));
+    drop(listener);
     fixture.until_api_servers_are_ready();
     let report = fixture.adopt(&["--check"]);
     assert_eq!(report.matches("Checks passed").count(), 1, "{report}");

@@ -16,4 +16,5 @@ mod operations;
 mod power_cut;
 mod rollback;
 mod runbooks;
+mod unwritable_run;
 mod upgrade;

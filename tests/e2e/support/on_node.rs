@@ -6,7 +6,7 @@ use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 use serde_json::Value;
 
-use super::{Fixture, text_of};
+use super::{Fixture, KillOnDrop, text_of};
 
 /// The operator's directory for the datastore on a node's disk.
 pub const OPERATOR: &str = "var/lib/etcd-operator/kube-system/kube-etcd";
@@ -38,6 +38,15 @@ pub fn recover_interrupted(node: &Node, verb: &str) {
     let out = node::inside(node).unwrap().args(["bash", "-c", &script]).output().unwrap();
     println!("--- {}: recover {verb}, killed\n{}", node.name, text_of(&out));
     assert!(text_of(&out).contains("requested as"));
+}
+
+/// Listens on a loopback port of a running node, until the result is dropped.
+#[must_use]
+pub fn occupy_port(node: &Node, port: u16) -> KillOnDrop {
+    let network = format!("--net=/proc/{}/ns/net", node::init_pid(node).unwrap());
+    let listener = format!("TCP-LISTEN:{port},bind=127.0.0.1,reuseaddr,fork");
+    let mut command = std::process::Command::new("nsenter");
+    KillOnDrop(command.args([&network, "socat", &listener, "/dev/null"]).spawn().unwrap())
 }
 
 /// The keeper's `state.json`, or `Null` if there is none.

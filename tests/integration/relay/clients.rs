@@ -88,6 +88,6 @@ async fn connections_outlive_a_takeover_unless_it_has_failed() {
     relay.set_held(true);
     assert!(!relay.status().serves_api_server, "it has not written since");
     let held = bed.tmp.path().join("n0/held");
-    std::fs::rename(&held, etcd_operator_relay::status::failed_takeover(&held)).unwrap();
+    std::fs::rename(&held, held.with_extension("failed")).unwrap();
     relay.until("they are closed", |relay| relay.status().connections == 0);
 }
