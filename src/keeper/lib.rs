@@ -39,6 +39,7 @@ pub use kubeadm::table as kubeadm_table;
 pub use oneshot::drill::DrillArgs;
 pub use oneshot::image_check::ImageCheckArgs;
 use process::events::Events;
+pub use process::kills::attempts_file;
 pub use records::watermark::Watermark;
 pub use start::table::Decision;
 

@@ -45,9 +45,10 @@ impl StateFile {
             format: FORMAT,
             reads_orders: vec![FORMAT],
             keeper_version: env!("CARGO_PKG_VERSION").to_owned(),
-            // These three describe the previous keeper process.
+            // These describe the previous keeper process.
             etcd_pid: None,
             etcd_starts: 0,
+            earlier_kills: None,
             keeper_binary: None,
             ..on_disk.clone().unwrap_or_default()
         };

@@ -16,13 +16,18 @@ use crate::problem::Problem;
 
 /// The status is `None` if the state file is missing or cannot be parsed. The CA is from the same
 /// state, so that a restart shows in both or in neither.
-pub(crate) fn read(paths: &Paths) -> Result<(Option<KeeperStatus>, CertificatesInUse), Problem> {
+pub(crate) fn read(
+    args: &AgentArgs,
+    paths: &Paths,
+    seat: Option<&Seat>,
+) -> Result<(Option<KeeperStatus>, CertificatesInUse), Problem> {
     let state = files::read_json::<State>(&paths.state())?;
     let in_use = CertificatesInUse {
         ca_expires_at: state.as_ref().and_then(ca::loaded_expiry),
         ca_renewed: state.as_ref().is_some_and(|it| ca::is_renewed(it, paths, clock::now())),
         ..CertificatesInUse::default()
     };
+    let state = state.map(|state| detect_killed_etcd(args, seat, state));
     Ok((state.map(of_state), in_use))
 }
 
@@ -63,7 +68,7 @@ fn reason_and_message(state: &State) -> (String, String) {
     match (is_started, is_drain_postponed) {
         (false, _) => (state.reason.clone(), state.message.clone()),
         (true, true) => (String::new(), state.message.clone()),
-        (true, false) => (String::new(), String::new()),
+        (true, false) => (String::new(), state.earlier_kills.clone().unwrap_or_default()),
     }
 }
 
@@ -86,23 +91,23 @@ fn upgrade_status(upgrade: Upgrade) -> HandOverStatus {
     HandOverStatus { to, step, message }
 }
 
-/// Corrects the status during a rollout. A keeper that is killed together with its etcd, as in a
-/// pod with too little memory, leaves `Running` in its state file. The controller has to see the
-/// exit in order to roll back.
-pub(crate) fn detect_killed_etcd(
-    args: &AgentArgs,
-    seat: Option<&Seat>,
-    keeper: KeeperStatus,
-) -> KeeperStatus {
-    let is_running = keeper.phase() == Some(KeeperPhase::Running);
-    let seat = seat.filter(|seat| seat.roll_out.is_some() && is_running);
-    match seat.and_then(|seat| strict_address(&seat.order.client_url)) {
-        Some(address) if processes::is_etcd_absent(&args.proc, address) => KeeperStatus {
-            phase: KeeperPhase::Waiting.to_string(),
-            reason: KeeperReason::EtcdExited.to_string(),
-            ..keeper
-        },
-        Some(_) | None => keeper,
+/// Corrects the state of a keeper that was killed together with its etcd, as in a pod with too little
+/// memory. Its file says `Running` throughout the kubelet's backoff.
+///
+/// The processes are searched only after an earlier kill, and during a rollout, in which the
+/// controller has to see the first exit in order to roll back.
+fn detect_killed_etcd(args: &AgentArgs, seat: Option<&Seat>, state: State) -> State {
+    let Some(seat) = seat.filter(|_| state.phase == KeeperPhase::Running) else { return state };
+    let is_suspected = seat.roll_out.is_some() || state.earlier_kills.is_some();
+    let is_absent = |address| processes::is_etcd_absent(&args.proc, address);
+    if !is_suspected || !strict_address(&seat.order.client_url).is_some_and(is_absent) {
+        return state;
+    }
+    State {
+        phase: KeeperPhase::Waiting,
+        reason: KeeperReason::EtcdExited.to_string(),
+        message: state.earlier_kills.clone().unwrap_or_default(),
+        ..state
     }
 }
 
@@ -114,9 +119,10 @@ mod tests {
     #[test]
     fn the_keepers_state_becomes_status() {
         let root = tempfile::tempdir().unwrap();
-        let paths = testing::args(root.path()).paths("kube-etcd");
+        let args = testing::args(root.path());
+        let paths = args.paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
-        assert_eq!(read(&paths).unwrap().0, None);
+        assert_eq!(read(&args, &paths, None).unwrap().0, None);
         let state = State {
             phase: KeeperPhase::Running,
             reason: "Started".into(),
@@ -133,7 +139,7 @@ mod tests {
             ..State::default()
         };
         files::write_json(&paths.state(), &state, files::SECRET).unwrap();
-        let status = read(&paths).unwrap().0.unwrap();
+        let status = read(&args, &paths, None).unwrap().0.unwrap();
         assert_eq!(status.binary.as_deref(), Some("b1"));
         let refused = HandOverStatus {
             to: "b2".into(),
@@ -150,14 +156,15 @@ mod tests {
     #[test]
     fn a_running_member_does_not_report_how_it_was_started() {
         let root = tempfile::tempdir().unwrap();
-        let paths = testing::args(root.path()).paths("kube-etcd");
+        let args = testing::args(root.path());
+        let paths = args.paths("kube-etcd");
         std::fs::create_dir_all(&paths.dir).unwrap();
         let reported = |phase, reason: &str, message: &str, refused: Option<&str>| {
             let (reason, message, order_refused) =
                 (reason.into(), message.into(), refused.map(Into::into));
             let state = State { phase, reason, message, order_refused, ..State::default() };
             files::write_json(&paths.state(), &state, files::SECRET).unwrap();
-            let status = read(&paths).unwrap().0.unwrap();
+            let status = read(&args, &paths, None).unwrap().0.unwrap();
             [status.reason, status.message]
         };
         for start in ["Joining", "Listed", "ColdStart", "Bootstrapping", "TakenOver"] {

@@ -73,10 +73,10 @@ fn observe_member(context: &MemberContext, quorum: Option<&QuorumCheck>, report:
         let name = &seat.order.member_name;
         report.status.data = data_size::measure(&paths.member(name), name);
     }
-    let (keeper, in_use) = report.record(keeper_status::read(&paths)).unwrap_or_default();
+    let (keeper, in_use) =
+        report.record(keeper_status::read(args, &paths, seat)).unwrap_or_default();
     report.status.certificates_in_use = in_use;
-    report.status.keeper =
-        keeper.map(|keeper| keeper_status::detect_killed_etcd(args, seat, keeper));
+    report.status.keeper = keeper;
     report.status.pod = report.record(seat::pod_status(args, cluster, quorum)).flatten();
     let image = seat.and_then(|seat| seat.check_image.as_deref());
     report.status.image_check = report.record(image_check::status(args, cluster, image)).flatten();

@@ -169,6 +169,10 @@ impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.0.exit_status(), self.0.terminating_signal()) {
             (Some(code), _) => write!(f, "exit code {code}"),
+            // With cgroup v1, the kernel kills only the container's largest process.
+            (None, Some(signal)) if signal == Signal::KILL.as_raw() => {
+                write!(f, "signal {signal} (most likely for lack of memory)")
+            }
             (None, Some(signal)) => write!(f, "signal {signal}"),
             (None, None) => write!(f, "an unknown status"),
         }

@@ -4,6 +4,7 @@ pub mod child;
 pub mod events;
 pub mod exit_log;
 pub mod first_start;
+pub mod kills;
 pub mod readiness;
 pub mod running;
 pub mod tool;

@@ -23,12 +23,16 @@ pub use self::admission::{
 };
 use self::rebuild::RebuildError;
 use crate::keeper::{Keeper, Next};
+use crate::process::kills::{self, Work};
 use crate::process::tool::ToolError;
 use crate::start::facts::Observation;
 use crate::start::table::Decision;
 
 /// How often the keeper checks for a quorum while a recovery waits to start.
 const QUORUM_POLL: Duration = Duration::from_millis(500);
+/// A recovery fails once so many builds in a row were killed. The member's old data is untouched
+/// until then, and no etcd can serve it while the builds are repeated.
+const MAX_KILLED_BUILDS: u32 = 3;
 
 /// How much of a recovery has already happened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,8 +124,23 @@ impl Attempt<'_> {
     }
 
     async fn build(&mut self) -> Next {
+        let work = Work::Recovery(self.recovery.id.clone());
+        let next = match kills::begin_attempt(&self.keeper.paths, work) {
+            0 => self.build_once("").await,
+            killed @ 1..MAX_KILLED_BUILDS => self.build_once(&kills::describe(killed)).await,
+            killed => {
+                let why = format!("{}, and request the recovery again", kills::describe(killed));
+                progress::fail(self.keeper, self.recovery, &why)
+            }
+        };
+        kills::end_attempt(&self.keeper.paths);
+        next
+    }
+
+    /// `detail` goes into the keeper's message.
+    async fn build_once(&mut self, detail: &str) -> Next {
         self.set_step(RecoveryStep::Building, "");
-        self.keeper.publish(KeeperPhase::Waiting, KeeperReason::Recovering, "");
+        self.keeper.publish(KeeperPhase::Waiting, KeeperReason::Recovering, detail);
         match self.rebuild().await {
             Ok(()) => {
                 self.set_step(RecoveryStep::Switching, "");

@@ -20,6 +20,7 @@ use crate::mode::Mode;
 use crate::process::child::Child;
 use crate::process::exit_log::CapturedOutput;
 use crate::process::first_start::FirstStart;
+use crate::process::kills::{self, Work};
 use crate::process::running::Running;
 
 /// The files that etcd and the keeper's own client need.
@@ -98,7 +99,9 @@ pub fn launch(
     let reason = observed.decision.reason();
     tracing::info!(?reason, member = %owner.member, ?flags, "starting etcd");
     let (output, output_file) = capture_output(keeper).unzip();
+    begin_attempt(keeper);
     let etcd = Child::spawn(&keeper.args.etcd, &flags, output_file, mode.environment)
+        .inspect_err(|_| kills::end_attempt(&keeper.paths))
         .map_err(at(&keeper.args.etcd))
         .map_err(LaunchError::Spawn)?;
     record_after_start(keeper, order, &etcd, reason);
@@ -136,6 +139,17 @@ fn record_before_start(
             Ok(())
         }
         Ok(()) => Ok(()),
+    }
+}
+
+/// Counts this start, and reports the earlier ones that were killed together with the keeper. They
+/// never keep etcd from starting, and the kubelet's backoff is their only delay.
+fn begin_attempt(keeper: &mut Keeper) {
+    let killed_starts = kills::begin_attempt(&keeper.paths, Work::Etcd);
+    let report = (killed_starts > 0).then(|| kills::describe(killed_starts));
+    keeper.file.state.earlier_kills.clone_from(&report);
+    if let Some(report) = report {
+        keeper.publish(KeeperPhase::Waiting, KeeperReason::EtcdExited, &report);
     }
 }
 

@@ -33,11 +33,9 @@ pub(super) fn handle(
     let error = last_error(&output).map(|error| format!(": {error}")).unwrap_or_default();
     let never_had_log = running.first_start.as_ref().is_some_and(FirstStart::never_had_log);
     let may_rejoin = never_had_log && undo_first_start(keeper, &running);
-    // The uptime alone is not enough, because etcd may take long to read a large database.
-    let was_stable = uptime >= STABLE_UPTIME && running.was_ready;
     let delay = if may_rejoin {
         keeper.backoff.record_failed_join()
-    } else if was_stable {
+    } else if is_stable(&running) {
         keeper.backoff.reset();
         Duration::ZERO
     } else {
@@ -57,6 +55,12 @@ pub(super) fn handle(
         keeper.publish(KeeperPhase::Waiting, KeeperReason::EtcdExited, &detail);
     }
     Next::Decide
+}
+
+/// Whether etcd's start has succeeded. The uptime alone is not enough, because etcd may take long to
+/// read a large database.
+pub(super) fn is_stable(running: &Running) -> bool {
+    running.was_ready && running.etcd.started.elapsed() >= STABLE_UPTIME
 }
 
 /// Makes the member ID and the bootstrap permission usable again, after an etcd that exited

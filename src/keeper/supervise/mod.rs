@@ -25,6 +25,7 @@ use crate::keeper::{Keeper, Next, StopCause};
 use crate::mode::Mode;
 use crate::probes;
 use crate::process::events::{Event, Events};
+use crate::process::kills::{self, Work};
 use crate::process::running::Running;
 use crate::upgrade::{Startup, Upgrader};
 
@@ -73,7 +74,10 @@ impl Supervisor {
         keeper.load_order();
         let unknown_history = assume_order_was_used(&mut keeper);
         let running = inherited.map(|inherited| inherited.resume(&mut keeper));
-        if running.is_none() {
+        if running.is_some() {
+            // The keeper that started this etcd may be of a release that counts no attempts.
+            kills::restart_count(&keeper.paths, Work::Etcd);
+        } else {
             // Readers of the state must not mistake the previous keeper's phase for this one's.
             keeper.publish(KeeperPhase::Deciding, KeeperReason::KeeperStarted, "");
         }

@@ -14,6 +14,7 @@ use crate::clock::instant;
 use crate::keeper::{Keeper, Next, StopCause};
 use crate::process::child::Child;
 use crate::process::events::Event;
+use crate::process::kills::{self, Work};
 use crate::process::readiness::ReadinessWatch;
 use crate::process::running::Running;
 
@@ -27,6 +28,8 @@ impl Supervisor {
         let mut cluster = ClusterChecks::new(&self.keeper, &running);
         let Break(cause) = self.monitor(&mut running, &mut order, &mut cluster).await;
         let keeper = &mut self.keeper;
+        kills::end_attempt(&keeper.paths);
+        keeper.file.state.earlier_kills = None;
         match cause {
             StopCause::Exited(status) => exit::handle(keeper, &mut self.upgrader, running, status),
             StopCause::Terminated => shut_down(keeper, &running.etcd).await,
@@ -64,6 +67,7 @@ impl Supervisor {
             order.check_drain(keeper, running).await?;
             wait_for_signal(keeper, running).await?;
             running.was_ready |= keeper.health.is_ready();
+            forget_kills_once_stable(keeper, running);
             if let Some(output) = &mut running.output {
                 output.forward();
             }
@@ -81,6 +85,13 @@ impl Supervisor {
             cluster.confirm_peers(keeper, running).await?;
             cluster.check_for_successor(keeper, running).await?;
         }
+    }
+}
+
+fn forget_kills_once_stable(keeper: &mut Keeper, running: &Running) {
+    if exit::is_stable(running) && keeper.file.state.earlier_kills.take().is_some() {
+        kills::restart_count(&keeper.paths, Work::Etcd);
+        keeper.save("etcd is stable");
     }
 }
 

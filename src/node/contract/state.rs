@@ -54,6 +54,10 @@ pub struct State {
     pub peers_unconfirmed: bool,
     /// How often this keeper process has started etcd.
     pub etcd_starts: u32,
+    /// Says how often the container was killed while earlier etcds ran, and what to do. It is written
+    /// before etcd starts, because a keeper that is killed too can report nothing afterwards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub earlier_kills: Option<String>,
     /// The identity that was recorded before a bootstrap, a restore or a recovery. The newer of
     /// this and the order's identity applies.
     pub identity: Option<Identity>,

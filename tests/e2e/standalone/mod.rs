@@ -1,4 +1,5 @@
 //! EtcdClusters that are not the datastore.
 
+mod killed_container;
 mod lifecycle;
 mod node_pressure;

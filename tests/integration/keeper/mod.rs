@@ -8,6 +8,7 @@ mod drain;
 mod drill;
 mod etcd_versions;
 mod faults;
+mod killed;
 mod lifecycle;
 mod recovery;
 mod start_table;

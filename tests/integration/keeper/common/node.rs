@@ -263,9 +263,15 @@ impl Node {
         }
     }
 
+    /// Like [`Self::kill_container`], and also loses the count of such kills, which is in memory.
+    pub fn power_off(&mut self) {
+        self.kill_container();
+        let _ = fs::remove_file(etcd_operator_keeper::attempts_file(&self.paths));
+    }
+
     /// Kills the keeper and all its children at once, as when a container dies. That includes an
     /// etcd that the state does not name yet.
-    pub fn power_off(&mut self) {
+    pub fn kill_container(&mut self) {
         let mut started: BTreeSet<u32> = self
             .state()
             .etcd_pid
