@@ -89,6 +89,10 @@ impl Access {
         let is_local = given.endpoints.is_empty();
         let (endpoints, source) = match (&machine.etcd, &machine.api_server) {
             _ if !is_local => (given.endpoints.clone(), "--endpoints".to_owned()),
+            // Its URLs are unknown, and the default one could only lead to another etcd.
+            (Some(etcd), _) if etcd.program.config_error.is_some() && !etcd.program.is_running => {
+                (Vec::new(), etcd.program.origin.clone())
+            }
             (Some(etcd), _) => {
                 let mut urls = etcd.program.client_urls();
                 // Outside of a container's network, they would lead to another etcd.

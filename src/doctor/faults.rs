@@ -15,8 +15,10 @@ use etcd_operator_node::files;
 use etcd_operator_node::host::has_address;
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{Facts, Fault, Listing, Node};
-use etcd_operator_types::{KeeperPhase, url};
+use etcd_operator_types::{KeeperPhase, KeeperReason, url};
 
+use crate::config::ConfigError;
+use crate::containers;
 use crate::local::{Local, Machine, Program, Runner, children};
 use crate::logs::last_run;
 
@@ -34,9 +36,15 @@ const FILES: [&str; 6] = [
 /// Sets the faults, and whether etcd may be serving.
 pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) {
     let Some(local) = &machine.etcd else {
-        node.unread = Some("this machine has no etcd".into());
-        return node.faults.extend(missing_manifest(machine, facts));
+        let fault = missing_manifest(machine, facts).or_else(|| stopped_container(machine, facts));
+        return node.faults.extend(fault);
     };
+    // Without its settings, everything else would be looked for in the wrong place.
+    if let Some((path, error)) = &local.program.config_error {
+        node.database = Some(Err(format!("its configuration file {path} cannot be read: {error}")));
+        node.may_serve = local.program.is_running;
+        return node.faults.extend(unusable_configuration(&local.program, path, error));
+    }
     let own = facts.members.iter().find(|it| Some(it.listed.id) == node.member);
     let responds = own.is_some_and(|own| own.listed.health != EtcdHealth::Unknown);
     let has_quorum = facts.listing == Listing::Linearizable;
@@ -51,10 +59,10 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
     if node.may_serve {
         match Db::open(&local.program.database()).and_then(|mut db| db.verify_revisions()) {
             Err(error @ (DbError::Io(_) | DbError::Busy)) => {
-                node.unread = Some(format!("the database {error}"))
+                node.database = Some(Err(format!("the database {error}")))
             }
             Err(error) => node.faults.push(Fault::Damaged(format!("the database {error}"))),
-            Ok(()) => {}
+            Ok(()) => node.database = Some(Ok(())),
         }
         return;
     }
@@ -68,11 +76,15 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
         () if is_gone => Some(Fault::DataGone),
         () => damaged_data(local).or_else(|| logged_damage(log)).map(Fault::Damaged),
     };
-    node.unread = match &local.data {
-        Some(DataDir::Intact(_)) => None,
-        Some(DataDir::Empty | DataDir::Damaged(_)) => Some("it has no intact data".into()),
-        None => Some("its data directory cannot be read; run this command as root".into()),
-    };
+    node.database = Some(match &local.data {
+        Some(DataDir::Intact(_)) if is_removed => Err("its member was removed".into()),
+        // The search for damage above finds none in a file that it cannot open.
+        Some(DataDir::Intact(_)) => Db::open(&local.program.database())
+            .map(drop)
+            .map_err(|error| format!("the database {error}")),
+        Some(DataDir::Empty | DataDir::Damaged(_)) => Err("it has no intact data".into()),
+        None => Err("its data directory cannot be read; run this command as root".into()),
+    });
     node.faults.extend(
         [configuration(&local.program), no_access(machine, local), data].into_iter().flatten(),
     );
@@ -121,6 +133,27 @@ fn missing_manifest(machine: &Machine, facts: &Facts) -> Option<Fault> {
     let servers = machine.api_server.as_ref()?.list("etcd-servers");
     let is_missing = facts.members.is_empty() && !matches!(facts.listing, Listing::Denied(_));
     (is_missing && servers.iter().all(|it| url::is_loopback(it))).then_some(Fault::MissingManifest)
+}
+
+/// An old container is no fault while an etcd responds, or while the control plane is elsewhere.
+fn stopped_container(machine: &Machine, facts: &Facts) -> Option<Fault> {
+    let is_silent = facts.members.is_empty() && matches!(facts.listing, Listing::Failed(_));
+    let is_missed = is_silent && machine.nodes_in_containers.is_empty();
+    is_missed.then(|| containers::last_stopped(machine))?
+}
+
+fn unusable_configuration(etcd: &Program, path: &str, error: &ConfigError) -> Option<Fault> {
+    let path = path.to_owned();
+    match error {
+        ConfigError::Invalid(error) => {
+            Some(Fault::InvalidConfiguration { path, error: error.clone() })
+        }
+        // The file of a running etcd may be written anew at each start.
+        ConfigError::Unreadable(error) => {
+            let is_missing = error.kind() == std::io::ErrorKind::NotFound && !etcd.is_running;
+            is_missing.then_some(Fault::MissingFile { path, flag: "config-file" })
+        }
+    }
 }
 
 fn configuration(etcd: &Program) -> Option<Fault> {
@@ -189,6 +222,10 @@ fn logged_damage(log: &str) -> Option<String> {
 fn keeper(local: &Local) -> Option<Fault> {
     let Runner::Keeper(dir) = &local.runner else { return None };
     let state = files::read::<State>(&Paths::of(dir.clone(), dir.clone()).state()).ok()??;
+    // A keeper that was killed together with its etcd has left the phase Running.
+    if let Some(message) = state.earlier_kills.filter(|_| !local.program.is_running) {
+        return Some(Fault::Keeper { reason: KeeperReason::EtcdExited.to_string(), message });
+    }
     (state.phase != KeeperPhase::Running)
         .then_some(Fault::Keeper { reason: state.reason, message: state.message })
 }

@@ -1,17 +1,21 @@
 //! Observes any etcd without the Kubernetes API, for the planner's `diagnosis`.
 //!
-//! `local` and `unit` find the etcd on this machine, and `access` its endpoints and credentials.
+//! `local` finds the etcd on this machine, with `processes`, `unit` and `config`. `containers` finds
+//! one whose container has stopped, and `access` the endpoints and credentials.
 //! `cluster`, `peers` and `data` observe the members, and `node`, `faults` and `logs` the machine.
 //! `repair` takes the steps of `--fix`, and `salvage` brings back the only member of kubeadm.
 
 mod access;
 mod cluster;
+mod config;
+mod containers;
 mod data;
 mod faults;
 mod local;
 mod logs;
 mod node;
 mod peers;
+mod processes;
 mod repair;
 mod salvage;
 mod sample;

@@ -16,6 +16,8 @@ use etcd_operator_types::{EtcdVersion, url};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
+use crate::config::{self, ConfigError};
+use crate::processes::{Process, Processes, network};
 use crate::unit;
 
 pub(crate) const STATIC_PODS: &str = "/etc/kubernetes/manifests";
@@ -39,6 +41,8 @@ pub(crate) struct Machine {
     /// Whether kubeadm has set up this node's etcd, and so its certificates.
     pub(crate) is_kubeadms: bool,
     pub(crate) has_kubelet: bool,
+    /// See [`Processes::nodes_in_containers`].
+    pub(crate) nodes_in_containers: Vec<String>,
 }
 
 /// The etcd of this machine.
@@ -71,12 +75,14 @@ pub(crate) struct Program {
     pub(crate) is_running: bool,
     /// The ID of its process.
     pub(crate) process: Option<u32>,
-    /// The user that its unit names.
+    /// The user that its unit or its pod names.
     pub(crate) user: Option<String>,
     arguments: Arguments,
     environment: BTreeMap<String, String>,
     /// The content of `--config-file`, which replaces the flags and the environment.
     config: Option<Value>,
+    /// That file's path, and why its content is unknown.
+    pub(crate) config_error: Option<(String, ConfigError)>,
     /// The pod that it was found in, whose paths differ from the machine's.
     pod: Option<Manifest>,
     /// Where its absolute and its relative paths start.
@@ -113,11 +119,17 @@ impl Machine {
             unreadable: None,
             is_kubeadms: false,
             has_kubelet: false,
+            nodes_in_containers: Vec::new(),
         };
-        let (processes, kubeadms) = (machine.processes(), machine.static_pod("etcd.yaml"));
+        let Processes { own: processes, nodes_in_containers } = machine.processes();
+        machine.nodes_in_containers = nodes_in_containers;
+        let kubeadms = machine.static_pod("etcd.yaml");
         let named = |name: &'static str| processes.iter().filter(move |it| it.is(name));
         machine.has_kubelet = named("kubelet").next().is_some();
-        machine.api_server = (named("kube-apiserver").next().map(Process::program))
+        // An API server in a network of its own is that of a hosted cluster.
+        let api_server = named("kube-apiserver").find(|process| !process.has_own_network());
+        machine.api_server = api_server
+            .map(Program::of)
             .or_else(|| machine.static_pod("kube-apiserver.yaml").ok()?);
         let kubeadms =
             kubeadms.unwrap_or_else(|why| machine.unreadable.replace(why.to_string()).and(None));
@@ -132,10 +144,11 @@ impl Machine {
         let runner =
             |process: &Process| match processes.iter().find(|it| Some(it.id) == process.parent) {
                 Some(parent) if parent.words.get(1).is_some_and(|it| it == "keeper") => {
-                    Runner::Keeper(machine.path(parent.program().get("dir").unwrap_or_default()))
+                    Runner::Keeper(machine.path(Program::of(parent).get("dir").unwrap_or_default()))
                 }
                 _ => {
-                    let (etcd, dir) = (process.program(), process.program().data_dir().shown);
+                    let etcd = Program::of(process);
+                    let dir = etcd.data_dir().shown;
                     let is_its = |pod: &&Program| {
                         ["name", "data-dir"].into_iter().all(|flag| pod.get(flag) == etcd.get(flag))
                     };
@@ -160,7 +173,13 @@ impl Machine {
             servers.as_ref().is_none_or(|urls| urls.iter().any(is_its))
         };
         let running = named("etcd").filter(is_meant);
-        let mut all = Vec::from_iter(running.map(|it| (it.program(), runner(it))));
+        // These come first, so that on a node of k3s no application's etcd is taken.
+        let others =
+            processes.iter().filter(|process| !process.is("etcd") && !process.has_own_network());
+        let embedded =
+            others.filter_map(|process| Some((Program::inside(process)?, runner(process))));
+        let mut all = Vec::from_iter(embedded);
+        all.extend(running.map(|process| (Program::of(process), runner(process))));
         let ours = machine.clusters();
         let adopted = ours.iter().find(|paths| has_stand_in && paths.kubeadm_flag().exists());
         let keeper = adopted.map(|paths| Runner::Keeper(paths.dir.clone()));
@@ -215,9 +234,9 @@ impl Machine {
         let is_meant = |it: &Process| {
             it.is(name)
                 && network(&it.dir) == of_node
-                && (name != "etcd" || it.program().listens_on(self.client_port()))
+                && (name != "etcd" || Program::of(it).listens_on(self.client_port()))
         };
-        self.processes().into_iter().filter(is_meant).map(|it| it.dir).collect()
+        self.processes().own.into_iter().filter(is_meant).map(|it| it.dir).collect()
     }
 
     fn client_port(&self) -> u16 {
@@ -269,6 +288,7 @@ impl Machine {
             arguments,
             environment,
             config: None,
+            config_error: None,
             pod: None,
             root,
             working_dir,
@@ -281,7 +301,11 @@ impl Machine {
         let Some(shown) = files.find(|it| self.path(it).exists()) else { return Ok(None) };
         let pod =
             Manifest::read(&self.path(&shown)).map_err(|why| BadManifest(shown.clone(), why))?;
-        let program = |pod| Program { pod: Some(pod), ..self.program(shown, Arguments::default()) };
+        let program = |pod| Program {
+            user: user_of(&pod),
+            pod: Some(pod),
+            ..self.program(shown, Arguments::default())
+        };
         Ok(pod.map(|pod| program(pod).with_config()))
     }
 
@@ -318,66 +342,56 @@ impl Machine {
         Some(program.with_config())
     }
 
-    fn processes(&self) -> Vec<Process> {
-        let process = |dir: PathBuf| {
-            let id = dir.file_name()?.to_str()?.parse().ok()?;
-            let status = std::fs::read_to_string(dir.join("status")).ok()?;
-            let parent =
-                status.lines().find_map(|it| it.strip_prefix("PPid:")?.trim().parse().ok());
-            Some(Process { id, parent, words: strings(&dir.join("cmdline")), dir })
-        };
-        children(&self.path("/proc")).into_iter().filter_map(process).collect()
-    }
-}
-
-struct Process {
-    id: u32,
-    parent: Option<u32>,
-    words: Vec<String>,
-    dir: PathBuf,
-}
-
-impl Process {
-    /// `etcd grpc-proxy` and `etcd gateway` are no members.
-    fn is(&self, name: &str) -> bool {
-        self.words.first().is_some_and(|it| Path::new(it).file_name().is_some_and(|it| it == name))
-            && self.words.get(1).is_none_or(|word| word.starts_with('-'))
-    }
-
-    /// Its files are reached through `/proc`, whichever container it runs in.
-    fn program(&self) -> Program {
-        let variable =
-            |text: String| text.split_once('=').map(|(a, b)| (a.to_owned(), b.to_owned()));
-        let program = Program {
-            origin: format!("process {}", self.id),
-            is_running: true,
-            process: Some(self.id),
-            user: None,
-            arguments: Arguments::new(self.words.iter().skip(1).map(String::as_str)),
-            environment: strings(&self.dir.join("environ"))
-                .into_iter()
-                .filter_map(variable)
-                .collect(),
-            config: None,
-            pod: None,
-            root: self.dir.join("root"),
-            working_dir: self.dir.join("cwd"),
-        };
-        program.with_config()
+    fn processes(&self) -> Processes {
+        Processes::read(children(&self.path("/proc")))
     }
 }
 
 impl Program {
+    /// Its files are reached through `/proc`, whichever container it runs in.
+    fn of(process: &Process) -> Self {
+        let program = Self {
+            origin: format!("process {}", process.id),
+            is_running: true,
+            process: Some(process.id),
+            user: None,
+            arguments: Arguments::new(process.words.iter().skip(1).map(String::as_str)),
+            environment: process.environment(),
+            config: None,
+            config_error: None,
+            pod: None,
+            root: process.dir.join("root"),
+            working_dir: process.dir.join("cwd"),
+        };
+        program.with_config()
+    }
+
+    /// The etcd in a process of another name, if its settings are found. A renamed binary has etcd's
+    /// flags, and k3s writes a configuration file into the data directory.
+    fn inside(process: &Process) -> Option<Self> {
+        let data_dir = process.open_data_dir()?;
+        let flag = format!("--config-file={}", data_dir.join("config").display());
+        let arguments = Arguments::new([flag.as_str()]);
+        let by_file = Self { arguments, config: None, config_error: None, ..Self::of(process) };
+        let is_etcds = |program: &Self| {
+            program.get("listen-client-urls").is_some() && program.database().exists()
+        };
+        [Self::of(process), by_file.with_config()].into_iter().find(is_etcds)
+    }
+
     fn with_config(mut self) -> Self {
-        let text = self.file("config-file").and_then(|file| std::fs::read(file.path).ok());
-        self.config = text.and_then(|text| serde_yaml_ng::from_slice(&text).ok());
+        let Some(file) = self.file("config-file") else { return self };
+        match config::read(&file.path) {
+            Ok(settings) => self.config = Some(settings),
+            Err(error) => self.config_error = Some((file.shown, error)),
+        }
         self
     }
 
     /// The value of a flag, wherever it is set.
     pub(crate) fn get(&self, flag: &str) -> Option<String> {
         let value = match (&self.config, &self.pod) {
-            (Some(config), _) => in_config(config, flag),
+            (Some(config), _) => config::value(config, flag),
             (None, Some(pod)) => pod.value(flag),
             (None, None) => (self.arguments.get(flag).map(str::to_owned))
                 .or_else(|| self.environment.get(&Arguments::variable(flag)).cloned()),
@@ -458,23 +472,10 @@ impl Program {
     }
 }
 
-/// A flag in etcd's configuration file, where the certificates have sections of their own.
-fn in_config(config: &Value, flag: &str) -> Option<String> {
-    let (section, name) = match flag.strip_prefix("peer-") {
-        Some(name) => ("peer-transport-security", name),
-        None => ("client-transport-security", flag),
-    };
-    let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    match config.get(flag).or_else(|| config.get(section)?.get(name))? {
-        Value::Null => None,
-        Value::Array(items) => Some(Vec::from_iter(items.iter().map(text)).join(",")),
-        value => Some(text(value)),
-    }
-}
-
-/// The network namespace of a process.
-fn network(dir: &Path) -> Option<PathBuf> {
-    std::fs::read_link(dir.join("ns/net")).ok()
+/// The ID of the user that a pod runs as. RKE2's hardened profile sets one.
+fn user_of(pod: &Manifest) -> Option<String> {
+    let of_pod = pod.field("/spec/securityContext/runAsUser");
+    pod.of_container("securityContext/runAsUser").or(of_pod).map(Value::to_string)
 }
 
 /// The entries of a directory, in order. There are none if it cannot be read.
@@ -483,10 +484,4 @@ pub(crate) fn children(dir: &Path) -> Vec<PathBuf> {
         Vec::from_iter(std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path()));
     all.sort();
     all
-}
-
-/// The strings in a file of `/proc` that separates them with zeros.
-fn strings(file: &Path) -> Vec<String> {
-    let bytes = std::fs::read(file).unwrap_or_default();
-    String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect()
 }

@@ -49,7 +49,8 @@ fn journal(machine: &Machine, unit: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&command.output().ok()?.stdout).into())
 }
 
-fn read(path: &Path) -> Option<String> {
+/// The end of a file.
+pub(crate) fn read(path: &Path) -> Option<String> {
     let size = path.metadata().ok().filter(std::fs::Metadata::is_file)?.len();
     let (mut file, mut bytes) = (std::fs::File::open(path).ok()?, Vec::new());
     file.seek(SeekFrom::Start(size.saturating_sub(TAIL_BYTES))).ok()?;

@@ -45,8 +45,11 @@ pub(crate) async fn examine(
     let local = machine.etcd.as_ref();
     let log = local.map(|local| logs::tail(machine, local)).unwrap_or_default();
     facts.is_managed |= local.is_some_and(|local| matches!(local.runner, Runner::Keeper(_)));
-    add_certificates(machine, facts);
+    let unread_certificates = add_certificates(machine, facts);
     let mut node = Node {
+        has_etcd: local.is_some(),
+        nodes_in_containers: machine.nodes_in_containers.clone(),
+        unread_certificates,
         has_kubelet: machine.has_kubelet,
         has_log: !log.is_empty(),
         copies: manifest_copies(machine),
@@ -139,7 +142,8 @@ pub(crate) fn disk(local: &Local) -> Option<Disk> {
     Some(Disk { path: dir.shown, free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
 }
 
-fn add_certificates(machine: &Machine, facts: &mut Facts) {
+/// Returns the files from which no certificate can be read.
+fn add_certificates(machine: &Machine, facts: &mut Facts) -> Vec<String> {
     let leaf = |name, is_etcds: bool| match name {
         None => Signer::Itself,
         Some(name) if machine.is_kubeadms => Signer::Kubeadm(name),
@@ -154,18 +158,23 @@ fn add_certificates(machine: &Machine, facts: &mut Facts) {
         (machine.api_server.as_ref(), &OF_API_SERVER[..], false),
     ];
     let mut seen = BTreeSet::new();
+    let config_error = machine.etcd.as_ref().and_then(|etcd| etcd.program.config_error.as_ref());
+    let mut unread = Vec::from_iter(config_error.map(|(path, _)| path.clone()));
     for (program, flags, is_etcds) in programs {
         for (flag, name) in flags {
             let Some(file) = program.and_then(|program| program.file(flag)) else { continue };
             let all = expiries(&std::fs::read(&file.path).unwrap_or_default()).into_iter();
             // A leaf may be followed by its CAs, and a CA by its predecessors.
             let expiry = if name.is_some() { all.min() } else { all.max() };
-            if let Some(seconds) = expiry.filter(|_| seen.insert(file.shown.clone())) {
+            if expiry.is_none() {
+                unread.push(file.shown);
+            } else if let Some(seconds) = expiry.filter(|_| seen.insert(file.shown.clone())) {
                 let (expires, signer) = (Timestamp::from_seconds(seconds), leaf(*name, is_etcds));
                 facts.certificates.push(Certificate { name: file.shown, expires, signer });
             }
         }
     }
+    unread
 }
 
 /// The CA file, if its certificate was issued after etcd started. A keeper knows the loaded one.

@@ -87,11 +87,20 @@ pub fn last_error(text: &str) -> Option<String> {
         let field = |name: &str| {
             entry.get(name).and_then(serde_json::Value::as_str).filter(|text| !text.is_empty())
         };
-        let is_error = matches!(field("level"), Some("error" | "dpanic" | "panic" | "fatal"));
+        let is_error = matches!(field("level"), Some("error" | "dpanic" | "panic" | "fatal"))
+            // etcd exits on an invalid configuration, but logs that as a warning.
+            || field("msg") == Some("failed to verify flags");
         let parts: Vec<&str> = [field("msg"), field("error")].into_iter().flatten().collect();
         (is_error && !parts.is_empty()).then(|| parts.join(": "))
     };
-    let message = text.lines().rev().find_map(error_in)?;
+    let mut newest_first = text.lines().rev().filter_map(error_in);
+    let last = newest_first.next()?;
+    // etcd logs a panic with its cause. Go then prints the same message without the cause.
+    let with_cause = last.strip_prefix("panic: ").and_then(|panic| {
+        let message = panic.split(" [recovered").next().unwrap_or(panic);
+        newest_first.find(|earlier| earlier.starts_with(message))
+    });
+    let message = with_cause.unwrap_or(last);
     Some(message.chars().take(MAX_MESSAGE).collect())
 }
 

@@ -81,22 +81,33 @@ impl Report {
 
     /// One entry for the checks that have passed, those that have failed, and each reason.
     fn outcomes(&self) -> String {
-        let mut groups = vec![(&Outcome::Passed, Vec::new()), (&Outcome::Failed, Vec::new())];
+        let mut passed = Vec::new();
+        let mut failed = Vec::new();
+        let mut by_reason: Vec<(&String, Vec<String>)> = Vec::new();
         for (check, outcome) in &self.checks {
-            match groups.iter_mut().find(|(it, _)| *it == outcome) {
-                Some((_, names)) => names.push(check.to_string()),
-                None => groups.push((outcome, vec![check.to_string()])),
+            let name = check.to_string();
+            match outcome {
+                Outcome::Passed(_) => passed.push(name),
+                Outcome::Failed => failed.push(name),
+                Outcome::NotChecked(why) => {
+                    match by_reason.iter_mut().find(|(reason, _)| *reason == why) {
+                        Some((_, names)) => names.push(name),
+                        None => by_reason.push((why, vec![name])),
+                    }
+                }
             }
         }
-        let groups = groups.into_iter().filter(|(_, names)| !names.is_empty());
-        let describe = |(outcome, names): (&Outcome, Vec<String>)| match outcome {
-            Outcome::NotChecked(why) => wrap(&format!("Not checked: {}: {why}", names.join(", "))),
-            Outcome::Failed if self.verdict == Verdict::Healthy => {
-                wrap(&format!("With advice: {}", names.join(", ")))
+        let failed_label = if self.verdict == Verdict::Healthy { "With advice" } else { "Failed" };
+        let mut text = String::new();
+        for (label, names) in [("Passed", passed), (failed_label, failed)] {
+            if !names.is_empty() {
+                text += &wrap(&format!("{label}: {}", names.join(", ")));
             }
-            ended => wrap(&format!("{ended}: {}", names.join(", "))),
-        };
-        groups.map(describe).collect()
+        }
+        for (why, names) in by_reason {
+            text += &wrap(&format!("Not checked: {}: {why}", names.join(", ")));
+        }
+        text
     }
 
     fn row(&self, member: &Member) -> [String; 8] {
@@ -146,7 +157,13 @@ impl Report {
         };
         let check = |(check, outcome): &(Check, Outcome)| {
             let reason = if let Outcome::NotChecked(why) = outcome { Some(why) } else { None };
-            json!({"check": check.to_string(), "outcome": outcome.to_string(), "reason": reason})
+            let evidence = if let Outcome::Passed(seen) = outcome { Some(seen) } else { None };
+            json!({
+                "check": check.to_string(),
+                "outcome": outcome.to_string(),
+                "reason": reason,
+                "evidence": evidence.map(ToString::to_string),
+            })
         };
         json!({
             "healthy": self.verdict == Verdict::Healthy,

@@ -1,10 +1,17 @@
 //! What was checked, and the verdict. What could not be observed is never healthy.
 
+use etcd_operator_types::Bytes;
 use strum::{Display, VariantArray};
 
+use super::evidence::{Evidence, Missing};
 use super::members::is_out_of_sight;
-use super::{Facts, Fault, Finding, Listing, Member, Problem, Severity, data, identity};
+use super::{
+    Answer, Facts, Fault, Finding, Listing, Member, Node, Problem, Severity, data, identity,
+};
 use crate::EtcdHealth;
+
+const ELSEWHERE: &str = "run this command as root on a machine of etcd";
+const NO_MEMBER: &str = "no member is listed";
 
 /// The subjects of a diagnosis. The names are part of `doctor -o json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Display, VariantArray)]
@@ -28,8 +35,8 @@ pub enum Check {
 /// How a check has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Display)]
 pub enum Outcome {
-    /// There is evidence, and no finding.
-    Passed,
+    /// This was observed, and there is no finding.
+    Passed(Evidence),
     /// There is a finding.
     Failed,
     /// Evidence is missing, for this reason.
@@ -52,7 +59,7 @@ impl Verdict {
     #[must_use]
     pub fn of(checks: &[(Check, Outcome)], findings: &[Finding]) -> Self {
         let mut essential = checks.iter().filter(|(check, _)| check.is_essential());
-        match essential.all(|(_, outcome)| *outcome == Outcome::Passed) {
+        match essential.all(|(_, outcome)| matches!(outcome, Outcome::Passed(_))) {
             _ if findings.iter().any(|it| it.severity != Severity::Advice) => Self::Unhealthy,
             true => Self::Healthy,
             false => Self::Unknown,
@@ -70,7 +77,7 @@ pub fn checks(facts: &Facts, findings: &[Finding]) -> Vec<(Check, Outcome)> {
     let failed = Vec::from_iter(failed.chain(is_damaged.then_some(Check::Files)));
     let outcome = |check: Check| match failed.contains(&check) {
         true => Outcome::Failed,
-        false => check.lacks(facts).map_or(Outcome::Passed, Outcome::NotChecked),
+        false => check.evidence(facts).map_or_else(Outcome::NotChecked, Outcome::Passed),
     };
     Check::VARIANTS.iter().map(|check| (*check, outcome(*check))).collect()
 }
@@ -91,9 +98,10 @@ fn check_of(problem: Problem) -> Check {
         Problem::WrongPeerUrl | Problem::SlowLink => Check::Network,
         Problem::ClockSkew => Check::Clocks,
         Problem::CertificateExpires => Check::Certificates,
-        Problem::DiskFull | Problem::DuplicateManifest | Problem::RepairUnfinished => {
-            Check::Machine
-        }
+        Problem::DiskFull
+        | Problem::InvalidConfiguration
+        | Problem::DuplicateManifest
+        | Problem::RepairUnfinished => Check::Machine,
         Problem::KnownBug => Check::Version,
         Problem::NoBackup => Check::Backup,
     }
@@ -106,67 +114,173 @@ impl Check {
         matches!(self, Self::OneCluster | Self::Quorum | Self::SameData)
     }
 
-    /// The evidence that is missing.
-    fn lacks(self, facts: &Facts) -> Option<String> {
-        let elsewhere = || "run this command as root on a machine of etcd".to_owned();
-        let unless = |is_known: fn(&Member) -> bool, what: &str| {
-            let unknown = facts.members.iter().filter(|it| !is_known(it));
-            let names = Vec::from_iter(unknown.map(|it| facts.name(it.listed.id))).join(", ");
-            silent(facts).or_else(|| (!names.is_empty()).then(|| format!("{what} {names}")))
-        };
+    fn evidence(self, facts: &Facts) -> Result<Evidence, Missing> {
         match self {
-            Self::Quorum => no_quorum(facts),
-            Self::OneCluster => no_quorum(facts).or_else(|| identity::lacks(facts)),
-            Self::SameData => {
-                no_quorum(facts).or_else(|| silent(facts)).or_else(|| data::lacks(facts))
-            }
-            Self::Members => no_quorum(facts).or_else(|| silent(facts)),
-            Self::Space | Self::Network => silent(facts),
-            Self::Version => unless(|it| it.version.is_some(), "no version can be read of"),
-            Self::Disks => unless(
-                |it| it.syncs.is_some_and(|it| it.count > 0),
-                "the metrics can be read only on the machine of",
-            ),
-            Self::Clocks => unless(|it| it.clock_offset_ms.is_some(), "no time can be read of")
-                .filter(|_| facts.members.len() != 1),
-            Self::Certificates if facts.node.is_none() => Some(elsewhere()),
-            Self::Certificates => None,
-            Self::Files => {
-                facts.node.as_ref().map_or_else(|| Some(elsewhere()), |it| it.unread.clone())
-            }
-            Self::Machine => facts.node.as_ref().is_none_or(|it| it.disk.is_none()).then(elsewhere),
-            Self::Backup => facts.has_backup.is_none().then(|| "no metrics can be read".into()),
+            Self::OneCluster => quorum(facts).and_then(|_| identity::evidence(facts)),
+            Self::Quorum => quorum(facts),
+            Self::SameData => same_data(facts),
+            Self::Members => members(facts),
+            Self::Files => files(facts),
+            Self::Space => space(facts),
+            Self::Disks => disks(facts),
+            Self::Network => network(facts),
+            Self::Clocks => clocks(facts),
+            Self::Certificates => certificates(facts),
+            Self::Machine => machine(facts),
+            Self::Version => versions(facts),
+            Self::Backup => backup(facts),
         }
     }
 }
 
-fn no_quorum(facts: &Facts) -> Option<String> {
+fn quorum(facts: &Facts) -> Result<Evidence, Missing> {
     match &facts.listing {
-        Listing::Linearizable => facts.members.is_empty().then(|| "no member is listed".into()),
-        Listing::Denied(why) => Some(format!(
+        Listing::Linearizable => Evidence::of_each(&facts.members, NO_MEMBER, |member| {
+            Ok(format!("a linearizable read lists {}", facts.name(member.listed.id)))
+        }),
+        Listing::Denied(why) => Err(format!(
             "this command has no access to etcd ({why}); give it credentials with --cacert, --cert \
              and --key, or --user"
         )),
-        Listing::Failed(why) if facts.members.is_empty() && facts.node.is_none() => Some(format!(
+        Listing::Failed(why) if facts.members.is_empty() && facts.node.is_none() => Err(format!(
             "no member responds ({why}); check the endpoints, or run this command on a machine of etcd"
         )),
-        Listing::Failed(_) => Some("etcd does not serve".into()),
+        Listing::Failed(_) if facts.members.is_empty() => {
+            node_with_etcd(facts).and(Err("no member responds".into()))
+        }
+        Listing::Failed(_) => Err("etcd does not serve".into()),
     }
 }
 
-fn silent(facts: &Facts) -> Option<String> {
-    let mut silent = facts.members.iter().filter(|it| it.listed.health == EtcdHealth::Unknown);
-    if silent.clone().count() == facts.members.len() {
-        return no_quorum(facts);
-    }
-    let member = silent.next()?;
-    let name = facts.name(member.listed.id);
-    Some(match is_out_of_sight(member) {
-        true => format!(
-            "{name} may be running, but does not respond here ({}); name a URL that reaches it with \
-             --endpoints, or run this command on its machine",
-            member.error
-        ),
-        false => format!("{name} does not respond"),
+fn same_data(facts: &Facts) -> Result<Evidence, Missing> {
+    quorum(facts)?;
+    of_each_member(facts, |member, name| data::observation(facts, member, name))
+}
+
+fn members(facts: &Facts) -> Result<Evidence, Missing> {
+    quorum(facts)?;
+    of_each_member(facts, |member, name| match member.listed.health {
+        EtcdHealth::Healthy { .. } => Ok(format!("{name} has a leader, and reports no error")),
+        EtcdHealth::Unhealthy | EtcdHealth::Unknown => {
+            Err(format!("{name} reports: {}", member.error))
+        }
     })
+}
+
+fn files(facts: &Facts) -> Result<Evidence, Missing> {
+    let node = node_with_etcd(facts)?;
+    let (data_dir, _) = &node.directories;
+    Evidence::of_each(node.database.clone(), "its database was not read", |read| {
+        read.map(|()| format!("the database in {data_dir} was read, and has no damage"))
+    })
+}
+
+fn space(facts: &Facts) -> Result<Evidence, Missing> {
+    of_each_member(facts, |member, name| match facts.space.of(member.listed.id) {
+        Some(database) => Ok(format!("the database of {name} has {}", Bytes(database.size))),
+        None => Err(format!("no size can be read of {name}")),
+    })
+}
+
+fn disks(facts: &Facts) -> Result<Evidence, Missing> {
+    of_each_member(facts, |member, name| match member.syncs.filter(|syncs| syncs.count > 0) {
+        Some(syncs) => Ok(format!("a sync of {name} takes {:.1?} on average", syncs.mean())),
+        None => Err(format!("the metrics can be read only on the machine of {name}")),
+    })
+}
+
+/// A response to clients says nothing about a member's peer URL.
+fn network(facts: &Facts) -> Result<Evidence, Missing> {
+    of_each_member(facts, |member, name| {
+        let contact = facts.peer(member.listed.id).ok_or(ELSEWHERE)?;
+        let url = &contact.url;
+        if !matches!(&contact.answer, Answer::Etcd(etcd) if Some(etcd.cluster) == facts.cluster) {
+            let why = contact.answer.error().unwrap_or("another cluster responds there");
+            return Err(format!("{name} is not confirmed at its peer URL {url}: {why}"));
+        }
+        let round_trip = member.round_trip.ok_or(format!("no round trip to {name} was timed"))?;
+        Ok(format!("{name} responds at {url}, and to clients within {round_trip:.1?}"))
+    })
+}
+
+fn clocks(facts: &Facts) -> Result<Evidence, Missing> {
+    of_each_member(facts, |member, name| match member.clock_offset_ms {
+        Some(offset) => Ok(format!("the clock of {name} is about {offset:+} ms from this one")),
+        None if facts.members.len() == 1 => Ok(format!("{name} lists no other member")),
+        None => Err(format!("no time can be read of {name}")),
+    })
+}
+
+fn certificates(facts: &Facts) -> Result<Evidence, Missing> {
+    if let Some(file) = node_with_etcd(facts)?.unread_certificates.first() {
+        return Err(format!("no certificate can be read from {file}"));
+    }
+    Evidence::of_each(&facts.certificates, "no certificate is configured", |certificate| {
+        Ok(format!("{} is valid until {}", certificate.name, certificate.expires))
+    })
+}
+
+fn machine(facts: &Facts) -> Result<Evidence, Missing> {
+    Evidence::of_each(&node_with_etcd(facts)?.disk, ELSEWHERE, |disk| {
+        Ok(format!("the file system of {} has {} free", disk.path, Bytes(disk.free)))
+    })
+}
+
+fn versions(facts: &Facts) -> Result<Evidence, Missing> {
+    of_each_member(facts, |member, name| match &member.version {
+        Some(version) => Ok(format!("{name} runs {version}")),
+        None => Err(format!("no version can be read of {name}")),
+    })
+}
+
+fn backup(facts: &Facts) -> Result<Evidence, Missing> {
+    let found = facts.has_backup.filter(|has_backup| *has_backup);
+    Evidence::of_each(found, "no metrics can be read", |_| {
+        Ok("a member has sent a snapshot, or there is an EtcdBackup or a backup's file".into())
+    })
+}
+
+/// Needs every member to respond. `observe` gets a member and its name.
+fn of_each_member(
+    facts: &Facts,
+    observe: impl Fn(&Member, &str) -> Result<String, Missing>,
+) -> Result<Evidence, Missing> {
+    let is_silent = |member: &Member| member.listed.health == EtcdHealth::Unknown;
+    if facts.members.iter().all(is_silent) {
+        // The failed listing explains why none responds.
+        quorum(facts)?;
+    }
+    Evidence::of_each(&facts.members, NO_MEMBER, |member| {
+        let name = facts.name(member.listed.id);
+        if is_out_of_sight(member) {
+            Err(format!(
+                "{name} may be running, but does not respond here ({}); name a URL that reaches it \
+                 with --endpoints, or run this command on its machine",
+                member.error
+            ))
+        } else if is_silent(member) {
+            Err(format!("{name} does not respond"))
+        } else {
+            observe(member, &name)
+        }
+    })
+}
+
+/// This machine, if an etcd was found on it. Otherwise the error says where to look.
+fn node_with_etcd(facts: &Facts) -> Result<&Node, Missing> {
+    let node = facts.node.as_ref().ok_or(ELSEWHERE)?;
+    match node.nodes_in_containers.first() {
+        _ if node.has_etcd => Ok(node),
+        _ if !facts.members.is_empty() => Err(ELSEWHERE.into()),
+        Some(first) => Err(format!(
+            "the control plane on this machine is in a node that is a container, as with kind ({}); \
+             run this command there: copy this binary with `docker cp etcd-operator \
+             {first}:/usr/local/bin/`, and run `docker exec {first} etcd-operator doctor`",
+            node.nodes_in_containers.join(", ")
+        )),
+        None => Err("no etcd runs on this machine; if its container has stopped, find that with \
+                     `docker ps -a` and read `docker logs NAME`, or do so with podman or crictl. For \
+                     an etcd elsewhere, give --endpoints"
+            .into()),
+    }
 }

@@ -1,6 +1,7 @@
 //! Whether the members agree on their data.
 
 use super::Severity::Critical;
+use super::evidence::Missing;
 use super::{Facts, Finding, MANUAL, Member, Problem, Sampled};
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -58,17 +59,18 @@ fn differ(a: &Sampled, b: &Sampled) -> bool {
         || hashes.is_some_and(|(a, b)| a.0 == b.0 && a.1 != b.1)
 }
 
-/// A voter whose data was not compared. A learner serves no client.
-pub(super) fn lacks(facts: &Facts) -> Option<String> {
-    let mut voters = facts.members.iter().filter(|it| !it.listed.is_learner);
-    if voters.clone().count() == 1 {
-        return None;
-    }
-    voters.find_map(|Member { listed, data, .. }| match data {
-        Some(Ok(Sampled { keys: Some(_), .. })) => None,
-        Some(Err(why)) => Some(format!("{} cannot be read: {why}", listed.name)),
-        Some(Ok(_)) | None => {
-            Some(format!("{} has no revision in common with the others; try again", listed.name))
+/// What was compared of the data of a member that responds.
+pub(super) fn observation(facts: &Facts, member: &Member, name: &str) -> Result<String, Missing> {
+    let voters = facts.members.iter().filter(|member| !member.listed.is_learner).count();
+    match &member.data {
+        _ if member.listed.is_learner => Ok(format!("{name} is a learner, and serves no client")),
+        _ if voters == 1 => Ok(format!("{name} is the only voter")),
+        Some(Ok(Sampled { keys: Some(keys), .. })) => {
+            Ok(format!("{name} has {keys} keys at the common revision"))
         }
-    })
+        Some(Err(why)) => Err(format!("{name} cannot be read: {why}")),
+        Some(Ok(_)) | None => {
+            Err(format!("{name} has no revision in common with the others; try again"))
+        }
+    }
 }

@@ -228,6 +228,10 @@ pub enum Starter {
 pub enum Fault {
     /// `etcd.yaml` cannot be read, for this reason.
     UnreadableManifest(String),
+    /// Its `--config-file` is not valid.
+    InvalidConfiguration { path: String, error: String },
+    /// Its container has stopped, with this last error in its log.
+    StoppedContainer { name: String, exit_code: i64, error: Option<String> },
     /// The API server uses a local etcd, and nothing would start one.
     MissingManifest,
     /// It listens on an address that the machine does not have.
@@ -257,6 +261,10 @@ pub enum Fault {
 /// The machine on which the diagnosis runs.
 #[derive(Clone, Debug, Default)]
 pub struct Node {
+    /// Whether an etcd was found on it, running or not.
+    pub has_etcd: bool,
+    /// The names of the control-plane nodes that it runs as containers.
+    pub nodes_in_containers: Vec<String>,
     /// The member to which its data belongs.
     pub member: Option<MemberId>,
     /// The name of its member, and the peer URLs that it is configured with.
@@ -279,8 +287,10 @@ pub struct Node {
     pub may_serve: bool,
     /// What keeps its etcd from serving its data.
     pub faults: Vec<Fault>,
-    /// Why its database was not read, if so.
-    pub unread: Option<String>,
+    /// Whether its database was read and found intact, or why not. It is `None` if that was not tried.
+    pub database: Option<Result<(), String>>,
+    /// The files that should have a certificate, and from which none can be read.
+    pub unread_certificates: Vec<String>,
     /// The last warning in its log that has an error.
     pub warning: Option<String>,
     /// The static pods that an unfinished repair has stopped.

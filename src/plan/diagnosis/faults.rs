@@ -23,6 +23,10 @@ fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
     let (why, next) = explain(facts, node, fault);
     let (problem, evidence) = match fault {
         Fault::UnreadableManifest(_) | Fault::MissingManifest => (Problem::NotRunning, why),
+        Fault::InvalidConfiguration { .. } if node.process.is_some() => {
+            let evidence = format!("etcd runs on this machine, but its next start fails: {why}");
+            return Finding::new(Problem::InvalidConfiguration, Warning, evidence, next);
+        }
         _ if node.may_serve => {
             (Problem::DataDamaged, format!("etcd runs on this machine, but {why}"))
         }
@@ -43,6 +47,14 @@ fn explain(facts: &Facts, node: &Node, fault: &Fault) -> (String, String) {
             format!("the kubelet cannot run etcd: {why}"),
             "correct the file; the kubelet then starts etcd".into(),
         ),
+        Fault::InvalidConfiguration { path, error } => (
+            format!("its configuration file {path} is not valid: {error}"),
+            "correct the file, and run this command again; YAML is indented with spaces, never tabs"
+                .into(),
+        ),
+        Fault::StoppedContainer { name, exit_code, error } => {
+            stopped_container(name, *exit_code, error.as_deref())
+        }
         Fault::MissingManifest => (
             "the API server uses a local etcd, and /etc/kubernetes/manifests has no etcd.yaml"
                 .into(),
@@ -101,8 +113,20 @@ fn explain(facts: &Facts, node: &Node, fault: &Fault) -> (String, String) {
     }
 }
 
-fn remedy(error: &str) -> &'static str {
+fn stopped_container(name: &str, exit_code: i64, error: Option<&str>) -> (String, String) {
+    let exited = format!("its container {name} has exited with code {exit_code}");
+    let commands = format!("`docker logs {name}` has its log, and `docker start {name}` starts it");
     match error {
+        Some(error) => (
+            format!("{exited}, and its log says: {error}"),
+            format!("{}. {commands}", remedy(error)),
+        ),
+        None => (exited, commands),
+    }
+}
+
+fn remedy(error: &str) -> &'static str {
+    match error.to_lowercase().as_str() {
         it if it.contains("address already in use") => "find what uses the port with `ss -ltnp`",
         it if it.contains("no space left") => {
             "free space; delete nothing in etcd's directory `member`"
@@ -117,6 +141,9 @@ fn remedy(error: &str) -> &'static str {
         {
             "start the version of etcd that has run on this data before, and follow etcd's guide for \
              the upgrade or the downgrade"
+        }
+        text if text.contains("error unmarshaling json") => {
+            "correct that value in etcd's configuration file; several URLs are one string with commas"
         }
         it if it.contains("flag") => "correct that flag; each minor version of etcd removes some",
         _ => "this command knows no remedy for that; keep the data directory as it is",

@@ -3,21 +3,85 @@
 //! etcd derives its IDs from the first peer URLs, so members that were started alone with the
 //! defaults all have the same IDs.
 
+use etcd_operator_types::{ClusterId, quorum_of};
+
 use super::Severity::Critical;
-use super::{Answer, Contact, Etcd, Facts, Finding, MANUAL, Problem, Process, Role};
+use super::evidence::{Evidence, Missing};
+use super::{
+    Answer, Contact, Etcd, Facts, Finding, Listing, MANUAL, Member, Problem, Process, Role,
+};
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let describe = |it: &Contact| Some(format!("{} {}", it.url, foreign(facts, it)?));
     let all = Vec::from_iter(facts.contacts.iter().filter_map(describe));
     let evidence =
         format!("these are separate clusters, each with its own data: {}", all.join("; "));
-    let next = format!(
-        "if they are meant to be one, stop the clients, and save a snapshot of each. Then keep one, \
-         and let the others join it as new members: see {MANUAL}#a-split-cluster"
-    );
-    Vec::from_iter(
-        (!all.is_empty()).then(|| Finding::new(Problem::Split, Critical, evidence, next)),
-    )
+    if all.is_empty() {
+        return Vec::new();
+    }
+    let next = rejoin_this_member(facts).or_else(|| rejoin_other_members(facts));
+    // The operator's members are not started by hand.
+    let next = next.filter(|_| !facts.is_managed).unwrap_or_else(|| {
+        format!(
+            "if they are meant to be one, stop the clients, and save a snapshot of each. Then keep \
+             one, and let the others join it as new members: see {MANUAL}#a-split-cluster"
+        )
+    });
+    vec![Finding::new(Problem::Split, Critical, evidence, next)]
+}
+
+/// Whether one other cluster responds for a majority of the listed voters. The list is then that of
+/// a member which has started as a new cluster, and says nothing about the others' quorum.
+pub(super) fn is_majority_elsewhere(facts: &Facts) -> bool {
+    let voters = facts.members.iter().filter(|member| !member.listed.is_learner);
+    let majority = quorum_of(voters.clone().count());
+    let clusters = voters.filter_map(|voter| cluster_at(facts.peer(voter.listed.id)?));
+    let others = Vec::from_iter(clusters.filter(|cluster| Some(*cluster) != facts.cluster));
+    others.iter().any(|cluster| others.iter().filter(|other| *other == cluster).count() >= majority)
+}
+
+/// Whether an etcd of another cluster has this member's peer URL.
+pub(super) fn is_split_off(facts: &Facts, member: &Member) -> bool {
+    facts.peer(member.listed.id).is_some_and(|contact| foreign(facts, contact).is_some())
+}
+
+fn cluster_at(contact: &Contact) -> Option<ClusterId> {
+    if let Answer::Etcd(etcd) = &contact.answer { Some(etcd.cluster) } else { None }
+}
+
+/// The cure on the machine of a member that has started as a new cluster.
+fn rejoin_this_member(facts: &Facts) -> Option<String> {
+    let node = facts.node.as_ref().filter(|_| is_majority_elsewhere(facts))?;
+    let (name, peer_urls) = &node.configured;
+    let (data_dir, _) = &node.directories;
+    Some(format!(
+        "this member has not joined the others' cluster. If that cluster has your data: stop etcd \
+         here, and move {data_dir} aside. Unless the others list it as unstarted, run `etcdctl member \
+         add {name} --peer-urls={}` on one of their machines. Then start it with \
+         --initial-cluster-state=existing. See {MANUAL}#a-split-cluster",
+        peer_urls.join(",")
+    ))
+}
+
+/// The cure as seen from a cluster that serves, and that still lists the members which have split off.
+fn rejoin_other_members(facts: &Facts) -> Option<String> {
+    let cure = |member: &Member| {
+        let rejoin = match member.listed.name.as_str() {
+            "" => "start it with --initial-cluster-state=existing, and with all members in \
+                   --initial-cluster"
+                .to_owned(),
+            name => format!("add `--fix --dead {name}` to this command, and add the member again"),
+        };
+        format!(
+            "on the machine of {}, save a snapshot if clients have written there, stop etcd, and \
+             move its data directory aside. Then {rejoin}",
+            member.listed.peer_urls.join(",")
+        )
+    };
+    let split_off = facts.members.iter().filter(|member| is_split_off(facts, member));
+    let cures = Vec::from_iter(split_off.map(cure));
+    (facts.listing == Listing::Linearizable && !cures.is_empty())
+        .then(|| format!("{}. See {MANUAL}#a-split-cluster", cures.join("; ")))
 }
 
 /// How the etcd at a URL is known not to be of this cluster.
@@ -54,8 +118,19 @@ fn are_twins(a: &Process, b: &Process) -> bool {
     a.member == b.member && (are_apart || a.started.zip(b.started).is_some_and(|(a, b)| a != b))
 }
 
+/// The cluster that each responding etcd belongs to.
+pub(super) fn evidence(facts: &Facts) -> Result<Evidence, Missing> {
+    if let Some(why) = unanswered(facts) {
+        return Err(why);
+    }
+    let answers = facts.contacts.iter().filter_map(|contact| Some((contact, cluster_at(contact)?)));
+    Evidence::of_each(answers, "no member has named its cluster", |(contact, cluster)| {
+        Ok(format!("{} belongs to cluster {cluster}", contact.url))
+    })
+}
+
 /// A URL that is meant to be of this cluster, and of which nothing is known.
-pub(super) fn lacks(facts: &Facts) -> Option<String> {
+fn unanswered(facts: &Facts) -> Option<String> {
     facts.contacts.iter().find_map(|Contact { url, role, answer }| {
         let why = answer.error()?;
         match role {

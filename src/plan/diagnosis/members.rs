@@ -5,7 +5,7 @@ use std::time::Duration;
 use etcd_operator_types::{EtcdVersion, MemberId, Syncs};
 
 use super::Severity::{Advice, Critical, Warning};
-use super::{Answer, FIX, Facts, Finding, Listing, Member, Problem, Repair, quorum};
+use super::{Answer, FIX, Facts, Finding, Listing, Member, Problem, Repair, identity, quorum};
 use crate::base::quorum::{is_healthy, leaves_a_quorum};
 use crate::base::{leads, removal_command};
 use crate::maintenance::leader::is_only_slow_voter;
@@ -46,6 +46,10 @@ fn absent(facts: &Facts, member: &Member, all: &[ListedMember]) -> Option<Findin
         return None;
     }
     if is_out_of_sight(member) {
+        return None;
+    }
+    // The finding Split has the cause and the cure.
+    if identity::is_split_off(facts, member) && !facts.declared_dead.contains(&id) {
         return None;
     }
     let (problem, evidence) = match listed.health {

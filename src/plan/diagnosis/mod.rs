@@ -6,6 +6,7 @@
 
 mod checks;
 mod data;
+mod evidence;
 mod facts;
 mod faults;
 mod identity;
@@ -18,6 +19,7 @@ pub(crate) mod space;
 use std::fmt;
 
 pub use checks::{Check, Outcome, Verdict, checks};
+pub use evidence::Evidence;
 pub use facts::{
     Answer, Certificate, Contact, Disk, Etcd, Facts, Fault, Listing, Member, Node, Process, Role,
     Sampled, Signer, Starter,
@@ -67,6 +69,7 @@ pub enum Problem {
     SlowLink,
     FrequentElections,
     ClockSkew,
+    InvalidConfiguration,
     DuplicateManifest,
     KnownBug,
     NoBackup,
@@ -126,7 +129,8 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     let mut all = Vec::from_iter(rules.iter().flat_map(|rule| rule(facts)));
     let has = |problems: &[Problem]| all.iter().any(|it| problems.contains(&it.problem));
     // A compaction or a defragmentation destroys what a salvage or a comparison needs.
-    let is_in_doubt = has(&[Problem::Split, Problem::DataDamaged, Problem::DataDiffers]);
+    let is_in_doubt = has(&[Problem::DataDamaged, Problem::DataDiffers]);
+    let is_split = has(&[Problem::Split]);
     for finding in &mut all {
         let obstacle = match finding.repair {
             None | Some(Repair::Salvage) => continue,
@@ -137,6 +141,9 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
             }
             Some(Repair::Remove { .. }) => continue,
             Some(_) if is_in_doubt => "run this command again once the data is sound",
+            // The cure of a split needs this: no member can join one that is listed at a wrong URL.
+            Some(Repair::UpdatePeerUrl { .. }) => continue,
+            Some(_) if is_split => "run this command again once the members are one cluster",
             Some(_) => continue,
         };
         (finding.next, finding.repair) = (obstacle.into(), None);

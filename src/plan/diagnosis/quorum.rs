@@ -14,6 +14,9 @@ pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding>
     if voters.is_empty() || voters.len() == 1 && !faults.is_empty() {
         return None;
     }
+    if identity::is_majority_elsewhere(facts) {
+        return None;
+    }
     if Tolerance::of(listed) >= Tolerance(0) {
         let evidence = format!("a quorum has a leader, but reads fail: {why}");
         let next = "look for an overloaded or stalled leader in its log, and run this again";

@@ -1,7 +1,7 @@
 //! What real members cannot be made to do on demand. `tests/integration/doctor` causes each finding.
 #![allow(clippy::indexing_slicing, reason = "a table that is wrong in itself ends its test")]
 
-use etcd_operator_types::{EtcdVersion, MemberId};
+use etcd_operator_types::{ClusterId, EtcdVersion, MemberId};
 
 use super::repair::Action;
 use super::*;
@@ -118,8 +118,27 @@ fn what_was_not_observed_is_not_healthy() {
     assert_eq!(verdict(&facts), Verdict::Unknown);
     let data = Sampled { keys: Some(7), ..Sampled::default() };
     facts.members.iter_mut().for_each(|it| it.data = Some(Ok(data.clone())));
+    assert_eq!(verdict(&facts), Verdict::Unknown, "no member has named its cluster");
+    let answer = Answer::Etcd(Etcd { cluster: ClusterId(1), members: Some(3), process: None });
+    facts.contacts.push(Contact { url: "https://m1:2379".into(), role: Role::Found, answer });
     assert_eq!(verdict(&facts), Verdict::Healthy);
     facts.members[1].data = Some(Ok(Sampled { keys: Some(4), ..data }));
     assert_eq!(verdict(&facts), Verdict::Unhealthy);
     assert_eq!(verdict(&Facts::default()), Verdict::Unknown);
+}
+
+#[test]
+fn no_check_passes_without_its_own_observation() {
+    let passed = |facts: &Facts| {
+        let outcomes = checks(facts, &[]).into_iter();
+        let passed = outcomes.filter(|(_, outcome)| matches!(outcome, Outcome::Passed(_)));
+        Vec::from_iter(passed.map(|(check, _)| check))
+    };
+    let node = Some(Node { has_etcd: true, ..Node::default() });
+    assert_eq!(passed(&Facts { node: node.clone(), ..Facts::default() }), []);
+    // These members have reported nothing but their health and the size of their databases.
+    assert_eq!(
+        passed(&Facts { node, ..fragmented() }),
+        [Check::Quorum, Check::Members, Check::Space]
+    );
 }

@@ -139,7 +139,13 @@ impl Member {
         let mut command = self.command(&self.program);
         command.args(&self.flags).envs(self.environment.clone()).stdout(Stdio::null()).stderr(log);
         let process = self.process.insert(command.spawn().unwrap());
-        let name = format!("proc/{}", process.id());
+        let pid = process.id();
+        self.show_process(pid);
+    }
+
+    /// Makes a process one of this member's machine.
+    pub fn show_process(&self, pid: u32) {
+        let name = format!("proc/{pid}");
         fs::create_dir_all(self.root.join("proc")).unwrap();
         std::os::unix::fs::symlink(format!("/{name}"), self.root.join(name)).unwrap();
     }

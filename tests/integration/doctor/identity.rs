@@ -52,14 +52,11 @@ fn members_that_were_started_alone_are_a_split_until_they_have_joined() {
     let [first, second] = &mut cluster.members[..] else { unreachable!() };
     first.start();
     first.etcdctl(&["get", "any"]);
-    first
-        .doctor(&["--fix", "--yes"])
-        .says(&["Changing the peer URL"])
-        .is_unknown("OneCluster")
-        .says(&[&second.peer]);
+    assert_eq!(first.doctor(&[]).says(&[&second.peer]).outcome("OneCluster"), "NotChecked");
     second.start();
     second.etcdctl(&["get", "any"]);
-    first.doctor(&[]).has(&["Split"]).says(&[&second.peer]);
+    let fixed = first.doctor(&["--fix", "--yes"]);
+    fixed.has(&["Split"]).says(&["Changing the peer URL", &second.peer]);
 
     second.stop();
     second.join_anew(first);

@@ -79,6 +79,38 @@ fn another_cluster_id_is_a_split() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_third_member_that_has_started_as_a_new_cluster_is_one_finding_and_its_cure_runs() {
+    let mut cluster = Cluster::new(3, "http", &[]);
+    let [first, second, third] = &mut cluster.members[..] else { unreachable!() };
+    let founders = format!("--initial-cluster=m0={},m1={}", first.peer, second.peer);
+    for founder in [&mut *first, second] {
+        founder.flags.push(founders.clone());
+        founder.start();
+    }
+    first.etcdctl(&["put", "key", "value"]);
+    third.start();
+    let database = third.root.join("data/member/snap/db");
+    wait_for("its member list", String::new, || {
+        (etcd_operator_salvage::members(&database).len() == 3).then_some(())
+    });
+
+    let add = format!("member add m2 --peer-urls={}", third.peer);
+    let existing = "--initial-cluster-state=existing";
+    third.doctor(&[]).has(&["Split"]).says(&[&add, existing]);
+    first.etcdctl(&Vec::from_iter(add.split(' ')));
+    first.doctor(&[]).has(&["Split"]).says(&[&third.peer, existing]);
+
+    third.stop();
+    std::fs::rename(third.root.join("data"), third.root.join("data.old")).unwrap();
+    third.flags.push(existing.into());
+    third.start();
+    third.etcdctl(&["get", "any"]);
+    third.doctor(&[]).has(&[]);
+    assert_eq!(third.keys(), first.keys());
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_second_voter_at_a_wrong_address_is_undone() {
     let mut cluster = Cluster::start(1, &[]);
     let (member, wrong) = (&mut cluster.members[0], format!("http://127.0.0.1:{}", port()));

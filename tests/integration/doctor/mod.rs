@@ -5,6 +5,7 @@ mod damage;
 mod discovery;
 pub mod harness;
 mod identity;
+mod installers;
 mod joining;
 mod members;
 mod node;

@@ -1,0 +1,116 @@
+//! The processes of a machine, without those of the nodes that it runs as containers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// What runs on a machine.
+pub(crate) struct Processes {
+    pub(crate) own: Vec<Process>,
+    /// The names of the control-plane nodes that are containers, as with kind. Their files are not
+    /// the machine's.
+    pub(crate) nodes_in_containers: Vec<String>,
+}
+
+pub(crate) struct Process {
+    pub(crate) id: u32,
+    pub(crate) parent: Option<u32>,
+    /// Its command line.
+    pub(crate) words: Vec<String>,
+    /// Its directory in `/proc`.
+    pub(crate) dir: PathBuf,
+}
+
+impl Processes {
+    /// `dirs` are the entries of `/proc`.
+    pub(crate) fn read(dirs: Vec<PathBuf>) -> Self {
+        let mut all = Vec::from_iter(dirs.into_iter().filter_map(Process::read));
+        // A kubelet always has the network of its node.
+        let is_guest = |process: &&Process| process.is("kubelet") && process.has_own_network();
+        let mut nodes_in_containers = Vec::new();
+        let mut guests = BTreeSet::new();
+        for kubelet in all.iter().filter(is_guest) {
+            let is_on_node =
+                |process: &&Process| is_same_network(&process.dir, &kubelet.dir) == Some(true);
+            let on_node = Vec::from_iter(all.iter().filter(is_on_node));
+            let has_manifest = kubelet.dir.join("root/etc/kubernetes/manifests/etcd.yaml").exists();
+            if has_manifest || on_node.iter().any(|process| process.is("kube-apiserver")) {
+                nodes_in_containers.push(kubelet.host_name());
+            }
+            guests.extend(on_node.iter().map(|process| process.id));
+        }
+        // A pod of such a node may have its own network. Its parent is the node's container runtime.
+        all.retain(|process| {
+            !guests.contains(&process.id)
+                && !process.parent.is_some_and(|parent| guests.contains(&parent))
+        });
+        Self { own: all, nodes_in_containers }
+    }
+}
+
+impl Process {
+    fn read(dir: PathBuf) -> Option<Self> {
+        let id = dir.file_name()?.to_str()?.parse().ok()?;
+        let status = std::fs::read_to_string(dir.join("status")).ok()?;
+        let parent =
+            status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok());
+        Some(Self { id, parent, words: strings(&dir.join("cmdline")), dir })
+    }
+
+    /// Whether it runs this program, without a subcommand. `etcd grpc-proxy` and `etcd gateway` are no
+    /// members.
+    pub(crate) fn is(&self, name: &str) -> bool {
+        let program = self.words.first().and_then(|word| Path::new(word).file_name());
+        program.is_some_and(|program| program == name)
+            && self.words.get(1).is_none_or(|word| word.starts_with('-'))
+    }
+
+    /// Whether its network is known to differ from the machine's.
+    pub(crate) fn has_own_network(&self) -> bool {
+        is_same_network(&self.dir, &self.dir.with_file_name("1")) == Some(false)
+    }
+
+    pub(crate) fn environment(&self) -> BTreeMap<String, String> {
+        let variables = strings(&self.dir.join("environ"));
+        let pairs = variables.iter().filter_map(|variable| variable.split_once('='));
+        pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    /// The data directory of the member that it runs, whatever the program's name. A backup tool
+    /// does not keep the database and the log open together.
+    pub(crate) fn open_data_dir(&self) -> Option<PathBuf> {
+        let links = std::fs::read_dir(self.dir.join("fd")).ok()?.flatten();
+        let files = Vec::from_iter(links.filter_map(|link| link.path().read_link().ok()));
+        let has_log =
+            files.iter().any(|file| file.extension().is_some_and(|suffix| suffix == "wal"));
+        let database = files.iter().find(|file| has_log && file.ends_with("member/snap/db"))?;
+        database.ancestors().nth(3).map(Path::to_owned)
+    }
+
+    /// kind and minikube name a node's container like its host. Only root can read that name.
+    fn host_name(&self) -> String {
+        let name = std::fs::read_to_string(self.dir.join("root/etc/hostname"));
+        name.map_or_else(|_| "CONTAINER".to_owned(), |name| name.trim().to_owned())
+    }
+}
+
+/// The network namespace of the process with this directory.
+pub(crate) fn network(dir: &Path) -> Option<PathBuf> {
+    std::fs::read_link(dir.join("ns/net")).ok()
+}
+
+/// It is `None` if that is unknown.
+fn is_same_network(first: &Path, second: &Path) -> Option<bool> {
+    if let Some((first, second)) = network(first).zip(network(second)) {
+        return Some(first == second);
+    }
+    // Only root can read those links. Anybody can see that each network has its own list of devices.
+    let devices = |dir: &Path| dir.join("net/dev").metadata().ok().map(|file| file.ino());
+    Some(devices(first)? == devices(second)?)
+}
+
+/// The strings in a file of `/proc` that separates them with zeros.
+fn strings(file: &Path) -> Vec<String> {
+    let bytes = std::fs::read(file).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).split_terminator('\0').map(str::to_owned).collect()
+}
