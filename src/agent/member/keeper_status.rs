@@ -99,8 +99,11 @@ fn upgrade_status(upgrade: Upgrade) -> HandOverStatus {
 fn detect_killed_etcd(args: &AgentArgs, seat: Option<&Seat>, state: State) -> State {
     let Some(seat) = seat.filter(|_| state.phase == KeeperPhase::Running) else { return state };
     let is_suspected = seat.roll_out.is_some() || state.earlier_kills.is_some();
+    // etcd may have been started with another address than the order has now.
+    let started_with = state.runs_with.as_ref().map(|settings| &settings.client_url);
+    let client_url = started_with.unwrap_or(&seat.order.client_url);
     let is_absent = |address| processes::is_etcd_absent(&args.proc, address);
-    if !is_suspected || !strict_address(&seat.order.client_url).is_some_and(is_absent) {
+    if !is_suspected || !strict_address(client_url).is_some_and(is_absent) {
         return state;
     }
     State {

@@ -171,7 +171,7 @@ impl fmt::Display for Exit {
             (Some(code), _) => write!(f, "exit code {code}"),
             // With cgroup v1, the kernel kills only the container's largest process.
             (None, Some(signal)) if signal == Signal::KILL.as_raw() => {
-                write!(f, "signal {signal} (most likely for lack of memory)")
+                write!(f, "signal {signal} (`dmesg` shows whether memory ran out)")
             }
             (None, Some(signal)) => write!(f, "signal {signal}"),
             (None, None) => write!(f, "an unknown status"),

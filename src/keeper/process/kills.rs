@@ -71,13 +71,11 @@ pub fn describe(kills: u32) -> String {
         1 => "once".to_owned(),
         _ => format!("{kills} times in a row"),
     };
-    let remedy = match memory_limit() {
-        Some(limit) => format!("raise the pod's memory limit of {limit}"),
-        None => "free memory on the node".to_owned(),
+    let advice = match memory_limit() {
+        Some(limit) => format!("if that is OOMKilled, raise its memory limit of {limit}"),
+        None => "if that is OOMKilled, free memory on the node".to_owned(),
     };
-    format!(
-        "the member's container was killed {how_often}, most likely for lack of memory; {remedy}"
-    )
+    format!("the member's container was killed {how_often}; see the pod's last state, and {advice}")
 }
 
 fn memory_limit() -> Option<Bytes> {
