@@ -432,7 +432,7 @@ spec:
                 format: int32
                 type: integer
                 x-kubernetes-validations:
-                - message: 'spec.size: must be 1 to 9 (preferably odd: an even size adds no fault tolerance); to delete a cluster, delete the EtcdCluster instead of scaling to 0'
+                - message: 'spec.size: must be 1 to 9 (preferably odd: an even size adds no fault tolerance); etcd cannot be scaled to 0, because its last member has the only copy of the data'
                   rule: self >= 1 && self <= 9
               version:
                 default: 3.6.16

@@ -115,8 +115,8 @@ pub struct EtcdClusterSpec {
     #[serde(default = "default_size")]
     #[x_kube(validation = Rule::new("self >= 1 && self <= 9")
         .message("spec.size: must be 1 to 9 (preferably odd: an even size adds no fault \
-                  tolerance); to delete a cluster, delete the EtcdCluster instead of scaling to \
-                  0"))]
+                  tolerance); etcd cannot be scaled to 0, because its last member has the only \
+                  copy of the data"))]
     pub size: i32,
     /// Version of etcd, such as `3.6.16`. A leading `v` is accepted.
     #[serde(default = "default_version")]

@@ -290,7 +290,7 @@ pub fn the_scale_subresource_is_validated(api: &Api) {
     api.assert_rejected(
         &["scale", "etcd/defaults", "-n", "kube-system", "--replicas=0"],
         None,
-        "spec.size: must be 1 to 9",
+        "etcd cannot be scaled to 0",
     );
 }
 
