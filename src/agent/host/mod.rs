@@ -62,7 +62,7 @@ pub trait Host: Send + Sync {
         endpoint: SocketAddr,
         signal: Signal,
     ) -> std::io::Result<Signalled>;
-    /// Checks that this process could be signalled.
+    /// Sends a harmless signal, to check that this process could be stopped.
     ///
     /// # Errors
     /// When a signal would be denied.

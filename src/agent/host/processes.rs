@@ -5,7 +5,7 @@ use std::path::Path;
 
 use etcd_operator_types::url::{canonical, https};
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal, test_kill_process};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use super::command_line::{flag, serves};
 
@@ -144,9 +144,13 @@ pub(crate) fn signal(
     }
 }
 
-/// Sends signal 0, which checks the permission and does nothing else.
+/// Sends SIGURG, with the system calls of [`signal`]. Signal 0 would prove nothing, because AppArmor's
+/// profiles always allow it. SIGURG is harmless: Go's runtime keeps sending it to its own threads,
+/// and a process without a handler ignores it.
 pub(crate) fn may_signal(pid: i32) -> std::io::Result<()> {
-    match Pid::from_raw(pid).map_or(Ok(()), test_kill_process) {
+    let Some(pid) = Pid::from_raw(pid) else { return Ok(()) };
+    let handle = pidfd_open(pid, PidfdFlags::empty());
+    match handle.and_then(|handle| pidfd_send_signal(&handle, Signal::URG)) {
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error.into()),
     }
@@ -155,12 +159,26 @@ pub(crate) fn may_signal(pid: i32) -> std::io::Result<()> {
 #[cfg(test)]
 mod tests {
     use std::fs;
+    use std::io::Read as _;
+    use std::process::{Command, Stdio};
 
     use super::*;
     use crate::testing::process;
 
     fn endpoint() -> SocketAddr {
         "192.0.2.10:12379".parse().unwrap()
+    }
+
+    #[test]
+    fn the_trial_signal_is_delivered() {
+        let script = "trap 'exit 7' URG; echo; read -r; exit 0";
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = bash.spawn().unwrap();
+        // The line break says that the trap is set.
+        child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+        may_signal(child.id().try_into().unwrap()).unwrap();
+        assert_eq!(child.wait().unwrap().code(), Some(7));
     }
 
     #[test]

@@ -294,6 +294,9 @@ impl<'a> Node<'a> {
             ..KubeadmStatus::default()
         };
         let Ok(KubeadmEtcd { manifest, member }) = &self.found else { return status };
+        if self.spec.rehearse && !status.held {
+            status.findings.extend(rehearsal::denied_signal(self.agent, member));
+        }
         let pod = KubeadmPod::of(manifest);
         status.outdated = self.object.spec.seat.as_ref().is_some_and(|seat| {
             !member_pod::is_running(args, self.cluster(), seat, &pod).unwrap_or(false)

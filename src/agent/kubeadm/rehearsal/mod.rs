@@ -10,14 +10,16 @@ use std::path::{Path, PathBuf};
 
 pub use client::{RehearsalArgs, rehearse};
 use etcd_operator_node::contract::Paths;
+use etcd_operator_node::kubeadm::Member;
 use k8s_openapi::api::core::v1::{Pod, Volume, VolumeMount};
 use serde::{Deserialize, Serialize};
 
 use super::KubeadmEtcd;
 use super::api_server::{ApiServer, ApiServerError};
+use crate::agent::Agent;
 use crate::args::{AgentArgs, agent_dir};
 use crate::host::kubeadm::parse_or_default;
-use crate::host::{files, helper_pod};
+use crate::host::{files, helper_pod, processes};
 use crate::problem::Problem;
 
 /// The API server's flags that the pod gets too.
@@ -58,6 +60,18 @@ pub(super) fn apply(
 /// The report, once the pod has written one.
 pub(super) fn report(paths: &Paths) -> Option<Report> {
     files::read_json(&report_file(paths)).ok().flatten()
+}
+
+/// The finding if the agent could not stop kubeadm's etcd. The agent tries this itself, because the
+/// answer depends on its own security profile.
+pub(super) fn denied_signal(agent: &Agent, member: &Member) -> Option<String> {
+    let pids = processes::boot_etcds(&agent.args.proc, member.client);
+    let error = pids.into_iter().find_map(|pid| agent.host.may_signal(pid).err())?;
+    Some(format!(
+        "the agent may not signal kubeadm's etcd, and so could not stop it: {error}. AppArmor and \
+         SELinux deny that if etcd's container is privileged; give the agent the AppArmor profile \
+         Unconfined or the SELinux type spc_t (see AdoptionRefused in docs/runbooks/reasons.md)"
+    ))
 }
 
 fn pod(args: &AgentArgs, cluster: &str, found: &KubeadmEtcd) -> Result<Pod, ApiServerError> {
