@@ -15,7 +15,7 @@ use kube::ResourceExt as _;
 use super::status::{Failure, Outcome};
 use crate::context::Context;
 use crate::error::Result;
-use crate::objects::{MemberExt as _, backups, list_readable};
+use crate::objects::{MemberExt as _, backups, clusters, list_readable};
 use etcd_operator_api::backup::BackupReason;
 
 /// The default of `spec.backupPolicy.timeoutInSecond`.
@@ -96,6 +96,14 @@ pub(super) fn copies(backup: &EtcdBackup) -> usize {
         }
         StorageType::S3 | StorageType::ABS | StorageType::GCS => 1,
     }
+}
+
+/// The requested copies, but at most one for each member that the cluster should have. The default
+/// is two copies, and nothing is wrong with a cluster of one member.
+pub(super) async fn possible_copies(context: &Context, backup: &EtcdBackup) -> Result<usize> {
+    let cluster = clusters::find(context, &backup.spec.cluster_name).await?;
+    let size = cluster.and_then(|cluster| usize::try_from(cluster.spec.size).ok());
+    Ok(copies(backup).min(size.unwrap_or(usize::MAX)))
 }
 
 pub(super) fn timeout_seconds(backup: &EtcdBackup) -> i64 {

@@ -154,9 +154,10 @@ async fn finish(
     now: Timestamp,
 ) -> Requeue {
     // Of a continuous backup, only the nodes that need a snapshot are asked.
-    let asked =
-        backup.spec.continuous.as_ref().map(|_| outcome.copies.len() + outcome.failures.len());
-    let copies = asked.unwrap_or(observe::copies(backup));
+    let copies = match backup.spec.continuous {
+        Some(_) => outcome.copies.len() + outcome.failures.len(),
+        None => observe::possible_copies(context, backup).await?,
+    };
     status::finish_run(context, backup, outcome, copies, now).await?;
     Ok(AFTER_WRITE)
 }

@@ -8,6 +8,7 @@ use etcd_operator_types::AdoptionPhase;
 use super::conditions::Conditions;
 use crate::cluster::observe;
 use crate::cluster::view::View;
+use crate::state::Listed;
 
 pub(super) fn status(view: &View, observed: &Observed, plan: &Plan) -> Option<AdoptionStatus> {
     let (phase, previous) = (kubeadm::phase(observed, plan)?, view.status.kubeadm.clone());
@@ -44,6 +45,14 @@ fn state(state: &AdoptionState) -> &'static str {
         AdoptionState::Outdated => "Outdated",
         AdoptionState::Releasing => "Releasing",
     }
+}
+
+/// The node of a member of a cluster that is not adopted, as after a check or a release. No member
+/// has a seat then, and that makes none of them foreign.
+pub(super) fn unadopted_node<'a>(observed: &'a Observed, member: &Listed) -> Option<&'a String> {
+    let kubeadm = observed.kubeadm.as_ref().filter(|_| observed.seats.is_empty())?;
+    let node = kubeadm.nodes.iter().find(|node| member.peer_urls.contains(&node.peer_url))?;
+    matches!(node.state, AdoptionState::Kubeadm { .. }).then_some(&node.name.0)
 }
 
 /// Describes the nodes for which `describe` has a text.

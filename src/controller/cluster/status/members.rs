@@ -5,6 +5,7 @@ use etcd_operator_api::cluster::{MemberRole, MemberState, Members};
 use etcd_operator_plan::Observed;
 use etcd_operator_types::KeeperPhase;
 
+use super::kubeadm;
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
 use crate::state::Listed;
@@ -45,14 +46,16 @@ fn state(view: &View, observed: &Observed, member: &Listed) -> MemberState {
         .seats()
         .into_iter()
         .find(|seat| view.listed_member(seat).is_some_and(|listed| listed.id == member.id));
-    let role = match seat {
+    let own_node =
+        seat.map(|seat| &seat.spec.node_name).or_else(|| kubeadm::unadopted_node(observed, member));
+    let role = match own_node {
         _ if view.boot_id() == Some(member.id) => MemberRole::Boot,
         None => MemberRole::Foreign,
         Some(_) if member.is_learner => MemberRole::Learner,
         Some(_) => MemberRole::Voter,
     };
     let boot_node = view.boot_node.as_ref().filter(|_| role == MemberRole::Boot);
-    let node = seat.map(|seat| &seat.spec.node_name).or(boot_node).cloned().unwrap_or_default();
+    let node = own_node.or(boot_node).cloned().unwrap_or_default();
     let (id, healthy) = (member.id.to_string(), member.is_healthy());
     let unchanged = view
         .status
