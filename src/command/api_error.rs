@@ -15,6 +15,11 @@ pub fn describe(error: &kube::Error) -> String {
              `etcd-operator doctor --fix` as root on a control-plane node"
                 .into()
         }
+        kube::Error::Api(status) if is_of_webhook(error) => format!(
+            "{}. If that webhook cannot run, find it among the validatingwebhookconfigurations and \
+             the mutatingwebhookconfigurations, and set its failurePolicy to Ignore until it can",
+            status.message
+        ),
         kube::Error::Api(status) => status.message.clone(),
         other => root_cause(other),
     }
@@ -22,5 +27,25 @@ pub fn describe(error: &kube::Error) -> String {
 
 /// Whether etcd has refused the write. A dry run does not reach etcd, and so passes.
 pub fn is_database_full(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.message.contains("database space exceeded"))
+    says(error, "database space exceeded")
+}
+
+/// Whether the API server passes on an error of etcd's.
+pub fn is_of_etcd(error: &kube::Error) -> bool {
+    says(error, "etcdserver: ")
+}
+
+/// Whether the API server could not call a webhook.
+pub fn is_of_webhook(error: &kube::Error) -> bool {
+    says(error, "failed calling webhook")
+}
+
+/// Whether a webhook or an admission policy has stopped the request.
+pub fn is_of_admission(error: &kube::Error) -> bool {
+    is_of_webhook(error) || says(error, "admission webhook") || says(error, "AdmissionPolicy")
+}
+
+/// The API server has no codes or reasons that tell these causes apart.
+fn says(error: &kube::Error, text: &str) -> bool {
+    matches!(error, kube::Error::Api(status) if status.message.contains(text))
 }

@@ -6,6 +6,7 @@ pub mod default_backup;
 pub mod events;
 pub mod help;
 pub mod identity;
+pub mod image;
 pub mod links;
 pub mod mode;
 pub mod moment;

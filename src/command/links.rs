@@ -1,5 +1,7 @@
 //! The pages of the manual that commands refer to.
 
+/// The packages, and how the nodes get the image.
+pub const INSTALL: &str = "docs/install.md";
 /// The permissions that each command needs.
 pub const SECURITY: &str = "docs/security.md";
 /// The way back from data that a power cut has damaged.

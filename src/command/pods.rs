@@ -6,15 +6,19 @@ use etcd_operator_client::clock;
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::{AGENT, CLUSTER_LABEL};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt};
 
 use crate::events;
+use crate::image::MissingImage;
 
 /// Selects the controllers and the agents.
 pub const OPERATOR_PODS: &str =
     "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in (controller,agent)";
+/// Selects the controllers.
+pub const CONTROLLERS: &str =
+    "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component=controller";
 /// Selects the agents.
 pub const AGENTS: &str = "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component=agent";
 /// Also selects the quorum guards.
@@ -42,7 +46,14 @@ pub async fn problems(client: &Client, namespace: &str, cluster: &str) -> Vec<St
         problems.extend(of_daemon_set(client, &agents).await);
     }
     let pods = pods.iter().flatten().filter(|it| serves(*it, cluster));
-    problems.extend(pods.filter_map(|pod| pending(pod, clock::now())));
+    problems.extend(pods.clone().filter_map(|pod| pending(pod, clock::now())));
+    for missing in pods.filter_map(MissingImage::of) {
+        let node = Api::<Node>::all(client.clone()).get(missing.node).await.ok();
+        let advice = missing.advice(node.as_ref());
+        if !problems.contains(&advice) {
+            problems.push(advice);
+        }
+    }
     problems
 }
 
@@ -92,7 +103,7 @@ pub fn unschedulable(pod: &Pod) -> Option<String> {
 /// Why a pod is Pending, unless that is normal.
 fn pending(pod: &Pod, now: Timestamp) -> Option<String> {
     // In a rollout, a guard waits for its predecessor to leave the node.
-    let is_guard = pod.labels().get(COMPONENT_LABEL).is_some_and(|it| it == "guard");
+    let is_guard = pod.labels().get(COMPONENT_LABEL).is_some_and(|component| component == "guard");
     if pod.metadata.deletion_timestamp.is_some() || is_guard && is_new(pod, now) {
         return None;
     }

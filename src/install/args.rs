@@ -21,7 +21,7 @@ use super::{api_servers, paths, settings};
   1  An API request failed
   2  Invalid flag or file
   3  A check failed; nothing was changed
-  4  Applied, but the operator was not running before the timeout")]
+  4  Applied, but a node lacks the image, or the operator was not running before the timeout")]
 pub struct InstallArgs {
     /// The operator's image. Required for the first installation
     #[arg(long, value_parser = image)]

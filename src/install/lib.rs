@@ -20,6 +20,7 @@ mod manifests;
 mod names;
 mod objects;
 mod paths;
+mod pull_policy;
 mod rollout;
 mod scheduling;
 mod settings;
@@ -84,6 +85,7 @@ pub(crate) async fn install(args: &InstallArgs) -> Result<Desired, InstallError>
     }
     let manifests = manifests::render(&desired, &installed)?;
     let changes = objects::dry_run(&client, &manifests).await?;
+    pull_policy::check(&client, &desired, &manifests).await?;
     for warning in checks::warnings(&desired, &installed, &discovered.running) {
         errln!("Warning: {warning}");
     }

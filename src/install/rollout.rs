@@ -1,11 +1,12 @@
 //! Waits until the operator runs, and explains why it does not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use etcd_operator_client::clock;
+use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_command::api_error::describe;
 use etcd_operator_command::events;
+use etcd_operator_command::image::{self, MissingImage};
 use etcd_operator_command::output::{count, errln};
 use etcd_operator_command::pods::{self, COMPONENT_LABEL, node_of};
 use etcd_operator_command::progress::Follower;
@@ -24,6 +25,11 @@ use super::objects::{self, Id, items, text};
 
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
+/// How long a node may lack an image that is in no registry. The image may just have been loaded,
+/// which the kubelet notices at its next attempt, within 15 s.
+const LOAD_PATIENCE: Duration = Duration::from_secs(30);
+/// How long pulls from a registry may fail. The kubelet makes four attempts in this time.
+const PULL_PATIENCE: Duration = Duration::from_secs(120);
 
 /// Waits until the API serves our kinds, so that `pivot` or `kubectl apply` can follow at once.
 pub(crate) async fn crds_established(
@@ -61,6 +67,7 @@ pub(crate) async fn operator_running(
 ) -> Result<String, InstallError> {
     let mut follower = Follower::new(timeout).printing(|_, text| errln!("Still waiting: {text}"));
     let mut reported = BTreeSet::new();
+    let mut failing_pulls = FailingPulls::default();
     loop {
         let requested = clock::instant();
         let state = State::read(client, namespace).await;
@@ -74,8 +81,10 @@ pub(crate) async fn operator_running(
             // The API may be restarting.
             Err(_) => follower.back_off(),
         }
+        let lacks_image = state.as_ref().is_ok_and(|state| failing_pulls.have_lasted(state));
+        let gives_up = lacks_image || follower.has_timed_out();
         // Finding the problems takes further requests, so it is done only when they are printed.
-        if follower.has_timed_out() || follower.is_silent() {
+        if gives_up || follower.is_silent() {
             let mut problems = match &state {
                 Ok(state) => state.problems(client, namespace).await,
                 Err(error) => vec![format!("a request to the API failed: {}", describe(error))],
@@ -84,8 +93,9 @@ pub(crate) async fn operator_running(
                 let seconds = took.as_secs();
                 problems.insert(0, format!("the API is slow: reading this state took {seconds} s"));
             }
-            if follower.has_timed_out() {
-                return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
+            if gives_up {
+                let seconds = follower.elapsed().min(timeout).as_secs();
+                return Err(InstallError::NotRunning { seconds, problems });
             }
             problems.iter().for_each(|problem| follower.print(problem));
         }
@@ -93,7 +103,30 @@ pub(crate) async fn operator_running(
     }
 }
 
+/// Since when each pod has been waiting for its image, by the pod's name.
+#[derive(Default)]
+struct FailingPulls(BTreeMap<String, Instant>);
+
+impl FailingPulls {
+    /// Records the state. Returns whether a pod has waited for so long that its image will not come.
+    fn have_lasted(&mut self, state: &State) -> bool {
+        let earlier = std::mem::take(&mut self.0);
+        let mut has_lasted = false;
+        for pod in &state.pods {
+            let Some(missing) = MissingImage::of(pod) else { continue };
+            let since = earlier.get(&pod.name_any()).copied().unwrap_or_else(clock::instant);
+            let patience =
+                if image::is_in_no_registry(missing.image) { LOAD_PATIENCE } else { PULL_PATIENCE };
+            has_lasted |= since.elapsed() >= patience;
+            self.0.insert(pod.name_any(), since);
+        }
+        has_lasted
+    }
+}
+
 struct State {
+    /// The control-plane nodes.
+    nodes: Vec<Node>,
     controller: Deployment,
     agent: DaemonSet,
     /// The controllers and agents on reachable nodes.
@@ -124,6 +157,7 @@ impl State {
         let of_agent = pods::of_daemon_set(client, &agent).await;
         Ok(Self {
             missing_pods: pods::of_deployment(&controller).into_iter().chain(of_agent).collect(),
+            nodes: nodes.items,
             controller,
             agent,
             pods,
@@ -138,7 +172,16 @@ impl State {
 
     /// What will not resolve by waiting.
     fn obstacles(&self) -> impl Iterator<Item = String> {
-        self.pods.iter().filter_map(pods::unschedulable).chain(self.missing_pods.iter().cloned())
+        let unschedulable = self.pods.iter().filter_map(pods::unschedulable);
+        unschedulable.chain(self.missing_pods.iter().cloned()).chain(self.missing_images())
+    }
+
+    /// The advice for each node that lacks the image.
+    fn missing_images(&self) -> BTreeSet<String> {
+        let advice = |missing: MissingImage<'_>| {
+            missing.advice(self.nodes.iter().find(|node| node.name_any() == missing.node))
+        };
+        self.pods.iter().filter_map(MissingImage::of).map(advice).collect()
     }
 
     fn has_leader(&self) -> bool {

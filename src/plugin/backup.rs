@@ -248,19 +248,24 @@ fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String 
     format!("\n{}{}", table(&rows), notes.concat())
 }
 
-/// Why a copy has less than its window or its cap, and what would give it more.
+/// Why a copy has less than its window, and what would give it more. A limit below the cap is normal
+/// on a large disk, and costs nothing while the window fits.
 fn shortage(copy: &Recording) -> Option<String> {
-    let cap = copy.cap_bytes.filter(|cap| copy.limit_bytes.is_some_and(|limit| limit < *cap));
-    let disk =
-        cap.map(|cap| format!("its disk is too full for its cap of {}", size(cap.unsigned_abs())));
+    if !copy.shortened {
+        return None;
+    }
+    let cap_beyond_disk =
+        copy.cap_bytes.filter(|cap| copy.limit_bytes.is_some_and(|limit| limit < *cap));
     let short = "the window was shortened to stay within the limit";
-    Some(match (copy.shortened, disk) {
-        (false, disk) => disk?,
-        (true, Some(disk)) => format!("{short}; {disk}, so free space there"),
-        (true, None) if copy.node.is_empty() => {
+    Some(match cap_beyond_disk {
+        Some(cap) => {
+            let cap = size(cap.unsigned_abs());
+            format!("{short}; its disk is too full for its cap of {cap}, so free space there")
+        }
+        None if copy.node.is_empty() => {
             "the window was shortened, because it had too many objects".into()
         }
-        (true, None) => format!("{short}; to keep more, raise spec.continuous.sizeLimit"),
+        None => format!("{short}; to keep more, raise spec.continuous.sizeLimit"),
     })
 }
 
@@ -344,6 +349,7 @@ default  cp1    2          300 MiB  500 MiB  2026-01-01T05:00:00+00:00 to 2026-0
 default on cp1: the window was shortened to stay within the limit; its disk is too full for its cap of 900 MiB, so free space there
 ";
         assert_eq!(restorable(&[&copy], NOW, &TimeZone::UTC), expected);
+        assert_eq!(shortage(&Recording { shortened: false, ..copy }), None);
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub(crate) enum KubectlError {
     Unauthenticated(String),
     #[error("{0}\nSee {SECURITY} for the required permissions")]
     Forbidden(String),
+    #[error("{refusal}\n{advice}")]
+    NoBinding { refusal: String, advice: String },
     #[error(
         "the API has no {0}: the operator is not installed (etcd-operator install), or --context \
          selects another cluster"

@@ -10,7 +10,6 @@ use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::coordination::v1::Lease;
 
 use super::error::KubectlError;
-use super::format::coarse_duration;
 use super::session::Session;
 
 /// The controller renews the Lease every 2 s.
@@ -29,21 +28,6 @@ pub(crate) enum Leadership {
     Vacant {
         last_renewal: Option<Timestamp>,
     },
-}
-
-impl Leadership {
-    /// Explains a vacancy to the user.
-    pub(crate) fn problem(&self, now: Timestamp, namespace: &str) -> Option<String> {
-        let Self::Vacant { last_renewal } = self else { return None };
-        let since = last_renewal
-            .map(|at| format!(" for {}", coarse_duration(now.since(at))))
-            .unwrap_or_default();
-        Some(format!(
-            "no controller has renewed its Lease{since}, so nothing is being reconciled and this \
-             status may be stale. Either no controller is running (kubectl -n {namespace} get pods \
-             -l app.kubernetes.io/component=controller), the API is too slow, or etcd rejects writes"
-        ))
-    }
 }
 
 /// Returns at once if the Lease was renewed recently. Otherwise it watches the Lease for its

@@ -3,6 +3,7 @@
 
 mod annotation;
 mod backup;
+mod bindings;
 mod defrag;
 mod error;
 mod format;
@@ -18,8 +19,10 @@ mod revert;
 mod session;
 mod status;
 mod support_bundle;
+mod trial_write;
 mod undelete;
 mod usage;
+mod vacancy;
 mod verdict;
 mod wait;
 

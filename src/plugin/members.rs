@@ -12,6 +12,7 @@ use super::error::KubectlError;
 use super::format::{age, print_json};
 use super::lease::{self, NO_LEADER_ALERT};
 use super::session::Session;
+use super::vacancy::Vacancy;
 use super::verdict::Verdict;
 
 #[derive(Args)]
@@ -25,10 +26,10 @@ impl Members {
         let (cluster, leadership) =
             tokio::try_join!(session.cluster(), lease::leadership(session))?;
         print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
-        let Some(problem) = leadership.problem(clock::now(), &session.namespace) else {
+        let Some(vacancy) = Vacancy::investigate(session, leadership).await else {
             return Ok(Verdict::Healthy);
         };
-        errln!("{NO_LEADER_ALERT}: {problem}");
+        errln!("{NO_LEADER_ALERT}: {}", vacancy.describe(clock::now()));
         Ok(Verdict::Unhealthy)
     }
 }

@@ -15,6 +15,7 @@ use kube::core::error_boundary::InvalidObject;
 use kube::{Api, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 
+use super::bindings;
 use super::error::KubectlError;
 
 /// The default among several EtcdClusters: the Kubernetes datastore.
@@ -113,6 +114,11 @@ impl Session {
 
     /// Explains a failed request for the resource `what`.
     pub(crate) fn explain(&self, what: &str, error: kube::Error) -> KubectlError {
+        if let kube::Error::Api(status) = &error
+            && let Some(advice) = bindings::advice(&status.message)
+        {
+            return KubectlError::NoBinding { refusal: status.message.clone(), advice };
+        }
         let (is_slow, url) = (is_slow(&error), self.servers.current());
         let lacks_permission = lacks_permission(&error);
         match error {

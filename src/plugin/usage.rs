@@ -14,6 +14,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 
+use super::bindings;
 use super::error::KubectlError;
 use super::session::Session;
 use super::verdict::Verdict;
@@ -53,7 +54,11 @@ impl ShowUsage {
                 show(&serde_json::from_slice(&output.stdout)?, self.format);
                 return Ok(Verdict::Healthy);
             }
-            errln!("{node}: {}", String::from_utf8_lossy(&output.stderr).trim());
+            let failure = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+            if let Some(advice) = bindings::advice(&failure) {
+                return Err(KubectlError::NoBinding { refusal: failure, advice });
+            }
+            errln!("{node}: {failure}");
         }
         Err(KubectlError::NoUsage)
     }

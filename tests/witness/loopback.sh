@@ -2,6 +2,7 @@
 # An etcd and an API server on loopback, to try the witness against without a bed.
 # Writes bed.json and admin.kubeconfig in the bed's format into the folder.
 # `again` starts both once more, on the data and keys that are there.
+# LOOPBACK_ADMISSION names further admission plugins.
 # usage: loopback.sh up|down|again DIR
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
@@ -70,6 +71,7 @@ start() {
         --etcd-cafile "$dir/ca.crt" --etcd-certfile "$dir/admin.crt" --etcd-keyfile "$dir/admin.key" \
         --bind-address 127.0.0.1 --advertise-address 127.0.0.1 --endpoint-reconciler-type none --secure-port "$api_port" \
         --tls-cert-file "$dir/server.crt" --tls-private-key-file "$dir/server.key" --client-ca-file "$dir/ca.crt" \
+        --enable-admission-plugins "${LOOPBACK_ADMISSION:-}" \
         --authorization-mode RBAC --service-cluster-ip-range 10.255.0.0/24 --service-account-issuer https://loopback.etcd.test \
         --service-account-key-file "$dir/service-account.key" --service-account-signing-key-file "$dir/service-account.key" \
         > "$dir/kube-apiserver.log" 2>&1 < /dev/null &

@@ -26,7 +26,7 @@ use serde_json::json;
 use super::discover::NotKubeadm;
 use super::follow::follow;
 use super::goal::Goal;
-use super::{KubeadmError, discover, failed_check, has_failed, nodes};
+use super::{KubeadmError, discover, failed_check, has_failed, nodes, stand_ins};
 use crate::args::{self, Connection, InstallArgs};
 use crate::error::InstallError;
 use crate::installed::{CONTROL_PLANE_LABEL, Installed};
@@ -149,11 +149,11 @@ async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {
         }
         outcome => outcome,
     }?;
-    if is_new
-        && !args.check
-        && let Some(note) = args.backup.note(&api, &desired.cluster).await
-    {
-        say!("{note}");
+    if is_new && !args.check {
+        stand_ins::until_ready(&client, &status).await;
+        if let Some(note) = args.backup.note(&api, &desired.cluster).await {
+            say!("{note}");
+        }
     }
     say!("{}", summary(&status));
     Ok(())

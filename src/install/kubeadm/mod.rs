@@ -8,6 +8,7 @@ mod goal;
 mod local;
 mod nodes;
 pub mod release;
+mod stand_ins;
 
 use std::process::ExitCode;
 

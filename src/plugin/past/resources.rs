@@ -1,5 +1,6 @@
 //! Discovery, and requests for objects of any resource as plain JSON.
 
+use etcd_operator_command::api_error::{self, is_of_webhook};
 use etcd_operator_undo::json::text;
 use etcd_operator_undo::{Key, Resource, encode};
 use kube::Client;
@@ -88,22 +89,11 @@ pub(crate) async fn read_at(
     Err(why)
 }
 
-/// Whether the API server could not call a webhook.
-pub(crate) fn is_of_webhook(error: &kube::Error) -> bool {
-    matches!(error, kube::Error::Api(status) if status.message.contains("failed calling webhook"))
-}
-
 /// The API server's own message, if there is one.
 pub(crate) fn describe(error: &kube::Error) -> String {
     match error {
-        kube::Error::Api(status) if is_of_webhook(error) => format!(
-            "{}. If it cannot run, find it among the validatingwebhookconfigurations and the \
-             mutatingwebhookconfigurations, set its failurePolicy to Ignore, run this again, and set \
-             it back",
-            status.message
-        ),
-        kube::Error::Api(status) => status.message.clone(),
-        other => etcd_operator_command::api_error::describe(other),
+        kube::Error::Api(status) if !is_of_webhook(error) => status.message.clone(),
+        other => api_error::describe(other),
     }
 }
 

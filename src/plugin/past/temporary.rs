@@ -7,6 +7,7 @@ use std::time::Duration;
 use etcd_operator_backup::history::Question;
 use etcd_operator_backup::history::pod::{Prepared, USER};
 use etcd_operator_client::ApiServers;
+use etcd_operator_command::api_error::is_of_webhook;
 use etcd_operator_command::output::errln;
 use etcd_operator_command::progress::Follower;
 use k8s_openapi::ByteString;
@@ -17,7 +18,7 @@ use serde_json::json;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 
-use super::resources::{describe, is_of_webhook};
+use super::resources::describe;
 use super::{Past, Place, failed, pod};
 use crate::error::KubectlError;
 use crate::session::Session;
@@ -170,7 +171,13 @@ impl<'a> Temporary<'a> {
 
     /// Returns `false` if the first container has not printed its public key yet.
     async fn pass_keys(&self) -> Result<bool, KubectlError> {
-        let recipient = self.log(pod::PREPARE, 1).await.unwrap_or_default();
+        let recipient = match self.log(pod::PREPARE, 1).await {
+            Err(refusal @ (KubectlError::Forbidden(_) | KubectlError::NoBinding { .. })) => {
+                return Err(refusal);
+            }
+            // A container that has not started has no log.
+            log => log.unwrap_or_default(),
+        };
         let Some(sealed) = self.place.seal(recipient) else { return Ok(false) };
         let patch = Patch::Merge(json!({"metadata": {"annotations": {pod::IDENTITY: sealed}}}));
         let patched = self.api.patch(&self.name, &PatchParams::default(), &patch).await;

@@ -1,5 +1,6 @@
 //! `status`: reads the API objects of a cluster, and prints an overview.
 
+mod kubeadm;
 mod lag;
 mod notices;
 mod overview;
@@ -23,6 +24,8 @@ use super::format::print_json;
 use super::lease::{self, Leadership};
 use super::recorders::{self, Agents};
 use super::session::{Session, cluster_selector};
+use super::trial_write;
+use super::vacancy::Vacancy;
 use super::verdict::Verdict;
 
 /// How often `--watch` refreshes.
@@ -92,22 +95,30 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         Leadership::Held => lag::lags(session, &name).await,
         Leadership::Vacant { .. } => BTreeMap::new(),
     };
-    let (agents, pod_problems, no_default_backup) = tokio::join!(
+    let (agents, pod_problems, no_default_backup, vacancy) = tokio::join!(
         Agents::list(session),
         pods::problems(&client, namespace, &name),
         default_backup::why_missing(&client, &cluster),
+        Vacancy::investigate(session, leadership),
     );
     let now = clock::now();
     recorders::verify(&mut backups, &agents, leadership, now);
-    Ok(Observed {
+    let mut observed = Observed {
         cluster,
         members,
         backups,
-        leadership,
+        vacancy,
+        refused_write: None,
         lags,
         agents,
         pod_problems,
         no_default_backup,
         now,
-    })
+    };
+    if leadership == Leadership::Held && observed.overview().verdict != Verdict::Healthy {
+        observed.refused_write =
+            trial_write::refusal_of_own_objects(session, &observed.cluster, &observed.members)
+                .await;
+    }
+    Ok(observed)
 }

@@ -54,6 +54,10 @@ pub(super) fn conditions(status: &EtcdClusterStatus, verdict_message: &str) -> V
     others.filter(is_unhealthy).map(notice).collect()
 }
 
+pub(super) fn refused_write(message: String) -> Notice {
+    Notice { subject: "admission".into(), reason: String::new(), message }
+}
+
 pub(super) fn pod(message: String) -> Notice {
     Notice { subject: "operator".into(), reason: String::new(), message }
 }

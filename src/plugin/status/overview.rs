@@ -14,9 +14,11 @@ use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quoru
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use super::kubeadm::not_adopted;
 use super::notices::{self, Notice};
-use crate::lease::{Leadership, NO_LEADER_ALERT};
+use crate::lease::NO_LEADER_ALERT;
 use crate::recorders::{Agent, Agents};
+use crate::vacancy::Vacancy;
 use crate::verdict::Verdict;
 
 /// What was read from the API.
@@ -24,7 +26,10 @@ pub(super) struct Observed {
     pub(super) cluster: EtcdCluster,
     pub(super) members: Vec<EtcdMember>,
     pub(super) backups: Vec<EtcdBackup>,
-    pub(super) leadership: Leadership,
+    /// Why no controller leads.
+    pub(super) vacancy: Option<Vacancy>,
+    /// Why admission refuses the objects that the controller writes.
+    pub(super) refused_write: Option<String>,
     pub(super) lags: BTreeMap<String, u64>,
     pub(super) agents: Agents,
     /// Why pods of the operator are missing or Pending.
@@ -107,6 +112,7 @@ impl Observed {
         let certificates = self.certificates();
         let backup = self.newest_backup();
         let mut notices = notices::conditions(&status, &message);
+        notices.extend(self.refused_write.clone().map(notices::refused_write));
         notices.extend(self.pod_problems.iter().cloned().map(notices::pod));
         let has_no_agent = |member: &&EtcdMember| {
             member.spec.role == Role::Member
@@ -119,11 +125,17 @@ impl Observed {
         notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));
         notices.extend(notices::old_etcd(Mode::of_spec(spec), &status));
         notices.extend(self.no_default_backup.clone().map(notices::no_default_backup));
-        notices.extend(backup.is_none().then(notices::no_backup));
+        let can_back_up = not_adopted(&status).is_none();
+        notices.extend((can_back_up && backup.is_none()).then(notices::no_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_backup));
         notices.extend(self.own_backups().filter_map(notices::failed_drill));
         let pivot = status.pivot.filter(is_in_progress);
         let is_progressing = is_true(&status.conditions, ConditionType::Progressing);
+        let target_version = if Mode::of_spec(spec).follows_spec_version {
+            spec.plain_version().to_owned()
+        } else {
+            status.current_version.clone()
+        };
         Overview {
             namespace: self.cluster.namespace().unwrap_or_default(),
             cluster: self.cluster.name_any(),
@@ -139,7 +151,7 @@ impl Observed {
             ready: status.size,
             tolerance: tolerance(&status.member_states),
             version: status.current_version,
-            target_version: spec.plain_version().to_owned(),
+            target_version,
             pivot: pivot.map(|pivot| Pivot { phase: pivot.phase, since: pivot.since }),
             members: status.member_states,
             lags: self.lags.clone(),
@@ -158,10 +170,8 @@ impl Observed {
         if status.reason == <&str>::from(ConditionReason::WrongNamespace) {
             return unhealthy(reported);
         }
-        if let Some(message) =
-            self.leadership.problem(self.now, &self.cluster.namespace().unwrap_or_default())
-        {
-            return unhealthy((NO_LEADER_ALERT.into(), message));
+        if let Some(vacancy) = &self.vacancy {
+            return unhealthy((NO_LEADER_ALERT.into(), vacancy.describe(self.now)));
         }
         if status.reason.parse::<HoldReason>().is_ok() {
             return unhealthy(reported);
@@ -182,6 +192,12 @@ impl Observed {
                 "the controller has not reconciled the latest change to the EtcdCluster yet"
                     .to_owned();
             return (Verdict::Progressing, ConditionReason::NotYet.to_string(), message);
+        }
+        if let Some(message) = not_adopted(status)
+            && status.message.is_empty()
+            && is_true(&status.conditions, ConditionType::Available)
+        {
+            return (Verdict::Healthy, String::new(), message.into());
         }
         let is_settled = status.message.is_empty()
             && status.pivot.as_ref().is_some_and(has_finished_with_boot_etcd);

@@ -91,8 +91,8 @@ fn headline(overview: &Overview) -> String {
         format!("  In progress: {}\n", overview.step)
     };
     match overview.verdict {
-        Verdict::Healthy if overview.notices.is_empty() => format!("{name}: Healthy\n"),
-        Verdict::Healthy => format!("{name}: Healthy, with warnings\n"),
+        Verdict::Healthy if overview.notices.is_empty() => format!("{name}: Healthy\n{why}"),
+        Verdict::Healthy => format!("{name}: Healthy, with warnings\n{why}"),
         Verdict::Progressing => format!("{name}: Progressing\n{why}"),
         Verdict::Unhealthy => {
             let runbook = if overview.reason == NO_LEADER_ALERT {

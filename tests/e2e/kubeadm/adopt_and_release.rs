@@ -55,16 +55,21 @@ fn one_node_is_checked_adopted_and_released() {
     assert!(report.contains("The API would pause for about"), "{report}");
     assert_eq!(fixture.files(node, "etc/kubernetes/manifests").len(), 4);
     assert_eq!(fixture.files(node, "var/lib/etcd"), ["member"]);
+    fixture.plugin(&["status"], 0, &[": Healthy\n", "The checks have passed", "voter, leader"]);
 
     // etcd closes its two listeners in random order. `RUNS=10` is likely to see both.
     for _ in 0..std::env::var("RUNS").map_or(1, |runs| runs.parse().unwrap()) {
-        let adoption =
-            fixture.under_workload(None, ADAPTIVE, || drop(adopt(&["--recipient", RECIPIENT])));
+        let adoption = fixture.under_workload(None, ADAPTIVE, || {
+            adopt(&["--recipient", RECIPIENT]);
+            let pods = fixture.bed.kubectl(&["get", "pods", "-n", "kube-system"]).unwrap();
+            assert!(!pods.contains("CrashLoopBackOff") && !pods.contains("Error"), "{pods}");
+        });
         assert_unnoticed("adopt", &adoption);
         assert!(fixture.has_stand_in(node) && fixture.is_held(node));
         assert!(adopt(&[]).contains("Adopted 1 member."));
         assert!(get(&fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
         assert_backups_are_encrypted(&fixture);
+        assert_nothing_alarms(&fixture);
         // Monitoring finds the pod by its labels, and scrapes its node at kubeadm's port.
         let metrics = node::exec(node, &["curl", "-sS", "http://127.0.0.1:2381/metrics"]).unwrap();
         assert!(metrics.contains("etcd_server_has_leader 1"));
@@ -82,6 +87,13 @@ fn one_node_is_checked_adopted_and_released() {
         fixture.bed.kubectl(&["get", "crds", "-o", "name"]).is_ok_and(|crds| crds.trim().is_empty())
     });
     fixture.release(&[]);
+}
+
+/// The commands of the quick start.
+fn assert_nothing_alarms(fixture: &Fixture) {
+    fixture.plugin(&["backup"], 0, &["Verified"]);
+    assert!(!fixture.plugin(&["backups"], 0, &[]).contains("too full"));
+    fixture.plugin(&["status"], 0, &[": Healthy\n"]);
 }
 
 /// That includes the backup from before the takeover, and holds after an `adopt` without the flag.

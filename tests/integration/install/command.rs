@@ -108,7 +108,8 @@ fn waiting_reports_why_the_operator_is_not_running() {
     );
 
     for pod in ["pod/controller", "pod/agent"] {
-        status(pod, json!({"conditions": [{"type": "Ready", "status": "True"}]}));
+        let ready = json!({"type": "Ready", "status": "True"});
+        status(pod, json!({"conditions": [ready], "containerStatuses": null}));
     }
     status(
         CONTROLLER,

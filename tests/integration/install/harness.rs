@@ -88,8 +88,22 @@ pub struct Cluster {
 impl Cluster {
     /// An API server without nodes, and a CA in `ca.crt` and `ca.key`.
     pub fn empty() -> Self {
+        Self::start("")
+    }
+
+    /// Like [`Self::empty`], with a further admission plugin.
+    pub fn with_admission_plugin(name: &str) -> Self {
+        Self::start(&format!("LOOPBACK_ADMISSION={name}"))
+    }
+
+    /// Like [`Self::empty`], with this quota for etcd's database.
+    pub fn with_quota(bytes: u64) -> Self {
+        Self::start(&format!("ETCD_QUOTA_BACKEND_BYTES={bytes}"))
+    }
+
+    fn start(environment: &str) -> Self {
         let cluster = Self { shell: Shell::new(), port: crate::ports::reserve(3) };
-        cluster.loopback("up").ok();
+        cluster.loopback(environment, "up").ok();
         cluster.shell.make_ca("ca");
         cluster
     }
@@ -121,9 +135,9 @@ impl Cluster {
         cluster
     }
 
-    fn loopback(&self, verb: &str) -> Run {
+    fn loopback(&self, environment: &str, verb: &str) -> Run {
         self.run(&format!(
-            "LOOPBACK_PORT={} {ROOT}/tests/witness/loopback.sh {verb} api",
+            "{environment} LOOPBACK_PORT={} {ROOT}/tests/witness/loopback.sh {verb} api",
             self.port
         ))
     }
@@ -155,6 +169,10 @@ impl Cluster {
 
     pub fn create(&self, object: &Value) {
         self.run(&format!("kubectl create -f - <<'END'\n{object}\nEND")).ok();
+    }
+
+    pub fn apply(&self, object: &Value) {
+        self.run(&format!("kubectl apply -f - <<'END'\n{object}\nEND")).ok();
     }
 
     pub fn get(&self, namespace: &str, object: &str) -> Value {
@@ -281,7 +299,7 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        self.loopback("down");
+        self.loopback("", "down");
     }
 }
 

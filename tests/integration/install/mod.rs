@@ -6,5 +6,7 @@ mod chart;
 mod command;
 mod dist;
 pub mod harness;
+mod image;
+mod refused_writes;
 mod uninstall;
 mod upgrade;

@@ -10,6 +10,7 @@ use crate::lease::Leadership;
 use crate::recorders::Agents;
 use crate::recorders::tests::agent;
 use crate::status::overview::Observed;
+use crate::vacancy::Vacancy;
 
 /// 2026-01-01.
 const NOW: Timestamp = Timestamp::from_millis(1_767_225_600_000);
@@ -162,7 +163,13 @@ fn observed(
             .into_iter()
             .map(|backup| serde_json::from_value(backup).unwrap())
             .collect(),
-        leadership,
+        vacancy: match leadership {
+            Leadership::Held => None,
+            Leadership::Vacant { last_renewal } => {
+                Some(Vacancy { last_renewal, cause: String::new() })
+            }
+        },
+        refused_write: None,
         lags: BTreeMap::new(),
         now: NOW,
     }
@@ -389,6 +396,15 @@ fn a_status_without_a_leading_controller_is_unhealthy() {
 }
 
 #[test]
+fn an_adopted_cluster_desires_no_other_version_than_kubeadms() {
+    let status = changed(healthy(), json!({"currentVersion": "3.6.5"}));
+    let mut observed = observed(status, Vec::new(), Vec::new(), Leadership::Held);
+    assert!(screen(&observed.overview(), NOW).contains("etcd 3.6.5 (desired: "));
+    observed.cluster.spec.kubeadm = Some(Default::default());
+    assert!(screen(&observed.overview(), NOW).contains("etcd 3.6.5; "));
+}
+
+#[test]
 fn an_unreconciled_cluster_shows_no_members() {
     let shown = overview(json!(null), Vec::new(), Vec::new(), Leadership::Held);
     let expected = "\
@@ -421,6 +437,22 @@ fn the_verdict_follows_the_worst_part_of_the_status() {
             "paused",
             json!({"reason": "Unpause", "conditions": [ready("False")]}),
             Verdict::Progressing,
+        ),
+        (
+            "a check that has passed",
+            json!({
+                "kubeadm": {"phase": "Checked"},
+                "conditions": [condition("Available", "True", "x", ""), ready("False")],
+            }),
+            Verdict::Healthy,
+        ),
+        (
+            "a check that has passed, of an etcd that no longer responds",
+            json!({
+                "kubeadm": {"phase": "Checked"},
+                "conditions": [condition("Available", "Unknown", "x", ""), ready("False")],
+            }),
+            Verdict::Unhealthy,
         ),
         ("another namespace", json!({"reason": "WrongNamespace"}), Verdict::Unhealthy),
         (
