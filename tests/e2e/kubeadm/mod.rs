@@ -12,6 +12,7 @@ mod from_release;
 mod join_and_reset;
 mod kind;
 mod lived_in;
+mod obstacles;
 mod operations;
 mod power_cut;
 mod rollback;
