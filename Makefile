@@ -24,7 +24,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
+.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -47,6 +47,12 @@ demo: ## Installs the package on a real control plane, pivots, scales, heals and
 
 demo-kubeadm: ## Creates a cluster with kubeadm, adopts its etcd, cuts the power, undeletes a namespace, and releases it
 	@tests/demo.sh kubeadm
+
+demo-kind: ## Pivots and scales on kind, and kills the leader's container; needs Docker, kind and Rust, and no root (KEEP=1, NODE_IMAGE=)
+	@tests/kind/demo.sh
+
+kind-image: ## Builds the image localhost/etcd-operator:kind in Docker, and the commands in target/kind/bin
+	@tests/kind/image.sh
 
 bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
 	@$(BED) up --api-server-etcd $(API_SERVER_ETCD) && $(BED) install

@@ -11,7 +11,9 @@ package=$PWD/target/demo
 image=etcd-operator.test/etcd-operator:demo
 mkdir -p target
 : > "$log"
-has_bed='' job=''
+has_bed=''
+# shellcheck source=tests/steps.sh
+. tests/steps.sh
 
 keep_logs() {
     local kept=target/failed/demo node
@@ -26,7 +28,7 @@ clean_up() {
     local code=$?
     trap - EXIT
     trap '' INT TERM
-    [ -z "$job" ] || { kill -- "-$job" 2> /dev/null && wait "$job"; } || true
+    stop_step
     if [ -n "$has_bed" ] && [ "$code" != 0 ] && [ "$code" != 130 ]; then keep_logs; fi
     if [ -n "$has_bed" ] && [ "${KEEP:-}" = 1 ]; then
         printf '\nThe bed stays up until you run "make bed-down". To use it:\n'
@@ -39,27 +41,6 @@ clean_up() {
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
-
-# usage: step TITLE COMMAND...   Runs it with its output in the log, and shows how long it took.
-step() {
-    local started=$SECONDS code=0
-    printf '%s ... ' "$1"
-    # In a process group of its own, so that clean_up can stop all of it.
-    set -m
-    "${@:2}" >> "$log" 2>&1 < /dev/null &
-    job=$!
-    set +m
-    wait "$job" || code=$?
-    job=''
-    [ "$code" = 0 ] || { printf 'failed. The end of %s:\n' "$log"; tail -n 20 "$log"; exit "$code"; }
-    echo "$((SECONDS - started)) s"
-}
-
-# Shows a command as a user would type it, and runs it.
-show() {
-    printf '\n$ %s\n' "$*"
-    "$@"
-}
 
 install_tools() {
     tests/packages.sh
@@ -88,15 +69,6 @@ start_bed() {
 described() { jq -r "$1" target/bed/bed.json; }
 status() { kubectl -n kube-system get etcd/kube-etcd --request-timeout=10s -o json | jq -er ".status | $1"; }
 leader() { status '.memberStates[] | select(.leader) | .node'; }
-
-# usage: eventually COMMAND...   The limit only ends a hang.
-eventually() {
-    local limit=$((SECONDS + 900))
-    until "$@" >> "$log" 2>&1; do
-        [ "$SECONDS" -lt "$limit" ] || { echo "Timed out: $*"; return 1; }
-        sleep 2
-    done
-}
 
 # usage: until_ready SIZE [CONDITION]   CONDITION is an expression of jq on the status.
 until_ready() { eventually status ".size == $1 and any(.conditions[]; .type == \"Ready\" and .status == \"True\") and ${2:-true}"; }

@@ -113,7 +113,7 @@ suite() {
 
 # usage: install_for FILTERSET   Installs what these tests need, beforehand: a lane has no network, and a build would starve other tests.
 install_for() {
-    local selected
+    local selected name
     selected=$(list "$1")
     [ -n "$selected" ] || die "FILTER=${FILTER:-} selects no test"
     tool helm
@@ -142,6 +142,7 @@ install_for() {
     needs from_0_4_0 tests/tools.sh release 6742636
     selected=$(sed '/0_[34]_0/d' <<< "$selected") needs kubeadm::from_release tests/tools.sh release 4129e36
     needs '::e2e inputs::' tests/tools.sh prometheus
+    for name in kind kind-host kind-node; do needs '::e2e kind::' tests/tools.sh "$name"; done
     needs history::encryption tests/tools.sh age
     needs '::integration |slow_members|slow_disk' tests/packages.sh strace zstd
     command -v npm > /dev/null || needs buckets::azure tests/packages.sh nodejs npm

@@ -5,6 +5,7 @@
 # usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|nextest|deny|mutants|prometheus|zig
 #        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
+#        tools.sh kind|kind-host|kind-node   kind, and the root file systems of tests/kind/host.sh
 #        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36, 50cd836 or 6742636
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -41,6 +42,14 @@ from_debian() {
     # A fresh machine may have no package lists yet.
     (cd "$prefix" && { apt-get download -q "$1" || { apt-get update -qq && apt-get download -q "$1"; }; } && dpkg -x ./*.deb . && rm ./*.deb)
     ln -s usr/bin "$prefix/bin"
+}
+
+# usage: debian_root PACKAGE...   A minimal Debian 13, on which kind's node image is based too, with these packages.
+debian_root() {
+    tests/packages.sh mmdebstrap debian-archive-keyring
+    mkdir -p "$prefix"
+    # In a mount namespace, so that an interruption leaves nothing mounted in the cache.
+    unshare --mount mmdebstrap --variant=essential --include="$*" trixie "$prefix/bin"
 }
 
 # usage: from_git COMMIT PROFILE DIRECTORY   Cargo builds that profile into that directory.
@@ -95,6 +104,9 @@ case ${1:-} in
     mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
     etcd-debian) once etcd-debian from_debian etcd-server ;;
     prometheus) once prometheus from_debian prometheus ;;
+    kind) once kind-0.33.0 from_go sigs.k8s.io/kind@v0.33.0 ;;
+    kind-host) once kind-host-13 debian_root docker.io docker-cli make mount ;;
+    kind-node) once kind-node-13 debian_root systemd containerd containernetworking-plugins catatonit iptables iproute2 mount procps curl ;;
     zig) once zig-0.14.1 from_conda zig=0.14.1 ;;
     release) release "${2:-90f1caf}" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;

@@ -10,6 +10,7 @@ mod history;
 mod inputs;
 mod install;
 mod journey;
+mod kind;
 mod kubeadm;
 mod maintenance;
 mod pivot;

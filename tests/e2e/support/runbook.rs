@@ -1,5 +1,6 @@
 //! Commands of the runbooks, run as they are written there.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 use etcd_operator_bed::layout::Node;
@@ -26,8 +27,14 @@ impl Runbook {
     /// The page with this path below `docs/`.
     #[must_use]
     pub fn of_manual(fixture: &Fixture, path: &str) -> Self {
+        Self::in_checkout(&fixture.bed.layout.checkout, path)
+    }
+
+    /// Like [`Self::of_manual`], for a scenario without a bed.
+    #[must_use]
+    pub fn in_checkout(checkout: &Path, path: &str) -> Self {
         let name = format!("docs/{path}");
-        let text = std::fs::read_to_string(fixture.bed.layout.checkout.join(&name))
+        let text = std::fs::read_to_string(checkout.join(&name))
             .unwrap_or_else(|error| panic!("{name}: {error}"));
         Self { name, text }
     }

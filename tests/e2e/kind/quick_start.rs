@@ -1,0 +1,22 @@
+//! The quick start's commands for kind, as the page has them but for the node image.
+
+use super::host::{Host, NODE_IMAGE};
+use crate::support::runbook::Runbook;
+
+#[test]
+#[ignore = "needs a test bed"]
+fn etcd_is_adopted_backed_up_and_released() {
+    let host = Host::start();
+    let page = Runbook::in_checkout(&host.layout.checkout, "quickstart.md");
+    let script = page
+        .section("On kind")
+        .script()
+        .replace("kind create cluster", &format!("kind create cluster --image {NODE_IMAGE}"));
+
+    let output = host.run_urgently(&script);
+
+    assert!(output.contains("Checks passed"));
+    assert!(output.contains("Healthy"));
+    assert_eq!(host.run("docker ps --all --quiet"), "");
+    host.run("test ! -e ~/.kube/config");
+}
