@@ -13,8 +13,10 @@ use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::contract::Order;
 use etcd_operator_node::files;
+use etcd_operator_node::host::has_address;
 
 use crate::args::AgentArgs;
+use crate::host::endpoint;
 
 /// It may only read. Clients such as k9s first ask what they may do.
 const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","namespace":"*","resource":"*","apiGroup":"*","nonResourcePath":"*","readonly":true}}
@@ -87,7 +89,8 @@ pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
     let of_member = async || -> Result<Answer> {
         let order = files::read::<Order>(&paths.order())?.ok_or(PastError::NoMember)?;
         let tls = Tls::read(&paths.pki()).map_err(PastError::NoCertificate)?;
-        let etcd = EtcdClient::new(&order.etcd.client_url, &tls).await?;
+        let endpoint = endpoint::of_member(&order.etcd, &paths, has_address);
+        let etcd = EtcdClient::new(&endpoint, &tls).await?;
         let staged = Staged::of_member(&etcd, &database, space).await?;
         Ok(staged.write_past(request.question.clone(), &database).await?)
     };

@@ -40,7 +40,10 @@ struct Choice {
 }
 
 pub(crate) struct Failover {
+    /// The listed servers, and then the last resort if there is one.
     servers: Vec<Server>,
+    /// How many servers were listed.
+    listed: usize,
     choice: watch::Sender<Choice>,
     probe_trigger: Arc<Notify>,
     observer: OnceLock<Arc<dyn CallObserver>>,
@@ -64,11 +67,24 @@ impl Failover {
     /// `servers` must not be empty.
     pub(crate) fn new(servers: Vec<Server>) -> Self {
         let (choice, _) = watch::channel(Choice { index: 0, epoch: 0 });
-        Self { servers, choice, probe_trigger: Arc::new(Notify::new()), observer: OnceLock::new() }
+        let probe_trigger = Arc::new(Notify::new());
+        Self { listed: servers.len(), servers, choice, probe_trigger, observer: OnceLock::new() }
     }
 
+    /// Adds a server that only the probe switches to, when none of the listed ones responds.
+    pub(crate) fn with_last_resort(mut self, server: Option<Server>) -> Self {
+        self.servers.extend(server);
+        self
+    }
+
+    /// That server, and its index.
+    pub(crate) fn last_resort(&self) -> Option<(usize, &Server)> {
+        Some((self.listed, self.servers.get(self.listed)?))
+    }
+
+    /// The listed servers.
     pub(crate) fn servers(&self) -> &[Server] {
-        &self.servers
+        self.servers.get(..self.listed).unwrap_or_default()
     }
 
     /// Wakes the probe after a request got no response.
@@ -87,7 +103,7 @@ impl Failover {
     }
 
     pub(crate) fn next_index(&self, index: usize) -> usize {
-        (index + 1) % self.servers.len()
+        (index + 1) % self.listed
     }
 
     /// Switches to `to` if `from` is still the current server. If several callers see one server
@@ -122,7 +138,7 @@ impl Failover {
     }
 
     async fn call(&self, mut request: Request<Body>) -> Result<Response<AnyBody>, BoxError> {
-        let mut untried = self.servers.len();
+        let mut untried = self.listed;
         loop {
             let mut choice = self.choice.subscribe();
             let (index, server) = self.current();

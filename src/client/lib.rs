@@ -106,7 +106,7 @@ impl ApiServers {
         } else {
             with_urls(&base, &options.api_servers)?
         };
-        let servers = Self::from_configs(configs, namespace)?;
+        let servers = Self::from_configs(&configs, service_config(options).as_ref(), namespace)?;
         tokio::spawn(probe::run(
             Arc::downgrade(&servers.failover),
             servers.failover.probe_trigger(),
@@ -135,22 +135,21 @@ impl ApiServers {
         };
         let config = kubeconfig::config(read, &options).await.map_err(wrap)?;
         let namespace = config.default_namespace.clone();
-        let servers = Self::from_configs(vec![config], namespace)?;
+        let servers = Self::from_configs(&[config], None, namespace)?;
         Ok(Self {
             client: failover::retrying_client(&servers.failover, &servers.namespace),
             ..servers
         })
     }
 
-    fn from_configs(configs: Vec<Config>, namespace: String) -> Result<Self, ClientError> {
-        let mut servers = Vec::with_capacity(configs.len());
-        for config in configs {
-            let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
-            let client = transport::client(&config)
-                .map_err(|source| ClientError::Build { url: url.clone(), source })?;
-            servers.push(Server { url, client });
-        }
-        let failover = Arc::new(Failover::new(servers));
+    fn from_configs(
+        configs: &[Config],
+        last_resort: Option<&Config>,
+        namespace: String,
+    ) -> Result<Self, ClientError> {
+        let servers = configs.iter().map(server).collect::<Result<_, _>>()?;
+        let last_resort = last_resort.map(server).transpose()?;
+        let failover = Arc::new(Failover::new(servers).with_last_resort(last_resort));
         let client = failover::client(&failover, &namespace);
         Ok(Self { failover, client, namespace })
     }
@@ -223,6 +222,22 @@ impl std::fmt::Debug for ApiServers {
 #[must_use]
 pub fn watch_config() -> kube::runtime::watcher::Config {
     kube::runtime::watcher::Config::default().timeout(WATCH_SECONDS).page_size(list::PAGE)
+}
+
+fn server(config: &Config) -> Result<Server, ClientError> {
+    let url = config.cluster_url.to_string().trim_end_matches('/').to_owned();
+    let client = transport::client(config)
+        .map_err(|source| ClientError::Build { url: url.clone(), source })?;
+    Ok(Server { url, client })
+}
+
+/// The Service `kubernetes`, for a pod that has a list of servers. It needs kube-proxy, but unlike
+/// the list it follows the API servers to new addresses.
+fn service_config(options: &ClientOptions) -> Option<Config> {
+    if options.kubeconfig.is_some() || options.api_servers.is_empty() {
+        return None;
+    }
+    Config::incluster_env().ok()
 }
 
 async fn base_config(options: &ClientOptions) -> Result<Config, ClientError> {

@@ -88,7 +88,27 @@ async fn probe(failover: &Failover, before: Finding) -> Finding {
     if earlier < MISSES && misses >= MISSES {
         failover.abort_requests();
     }
+    if misses >= MISSES && switch_to_last_resort(failover).await {
+        return Finding::Prompt;
+    }
     Finding::Missed(misses)
+}
+
+/// Switches to the last resort if that is ready, as after all nodes have got other addresses.
+async fn switch_to_last_resort(failover: &Failover) -> bool {
+    let Some((index, server)) = failover.last_resort() else { return false };
+    if clock::within(TIMEOUT, health(&server.client)).await != Some(Health::Ready) {
+        return false;
+    }
+    tracing::warn!(
+        server = %server.url,
+        "none of the listed API servers responds; using the Service kubernetes. If their addresses \
+         have changed, update the setting ETCD_OPERATOR_API_SERVERS"
+    );
+    // Failing requests have kept changing the current server since the probe began.
+    let (current, _) = failover.current();
+    failover.switch_from(current, index);
+    true
 }
 
 /// Switches to the healthiest of the other servers, if it is better than the one at `index`.
@@ -138,6 +158,16 @@ mod tests {
         assert_eq!(failover.current().0, 2);
         assert_eq!(probe(&failover, Finding::Prompt).await, Finding::Prompt);
         assert_eq!(failover.current().0, 2);
+    }
+
+    #[tokio::test]
+    async fn the_last_resort_is_used_only_if_no_listed_server_responds() {
+        for (second, expected) in [(server(Some("ok")).await, 1), (closed_port().await, 2)] {
+            let failover = Failover::new(vec![closed_port().await, second])
+                .with_last_resort(Some(server(Some("ok")).await));
+            assert_eq!(probe(&failover, Finding::Missed(1)).await, Finding::Prompt);
+            assert_eq!(failover.current().0, expected);
+        }
     }
 
     #[tokio::test]

@@ -1,5 +1,7 @@
 //! Finds out whether a cluster is pivoted, adopted or standalone. [`Mode`] says what differs.
 
+use std::net::Ipv4Addr;
+
 use etcd_operator_api::cluster::{AdoptionStatus, SelfHosted};
 use etcd_operator_api::member::{EtcdMemberSpec, Role};
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember};
@@ -48,6 +50,20 @@ pub(crate) fn pivot(cluster: &EtcdCluster) -> Option<SelfHosted> {
 /// re-created in another mode.
 pub(crate) fn is_adopted(member: &EtcdMemberSpec) -> bool {
     member.kubeadm.is_some()
+}
+
+/// The URL on loopback of a sole adopted member whose node has lost its address. Its certificate
+/// does not name the new one, and the controller runs on the same node, as there is no other.
+pub(crate) fn loopback_endpoint(members: &[EtcdMember]) -> Option<String> {
+    let seated = Vec::from_iter(members.iter().filter(|member| member.seated_order().is_some()));
+    let [sole] = seated[..] else { return None };
+    let order = sole.order().filter(|_| sole.is_address_gone())?;
+    Some(if sole.kubeadm_status()?.held {
+        // The relay has etcd's usual port.
+        url::https(Ipv4Addr::LOCALHOST.into(), order.client_http_port)
+    } else {
+        url::on_localhost(&order.client_url)
+    })
 }
 
 /// Whether keepers run all members. One in kubeadm's own pod follows no order.

@@ -1,12 +1,14 @@
 //! What differs between a member that the operator has created and one that it has adopted from
 //! kubeadm. The keeper decides this once, and no other code asks which kind it runs.
 
+use std::net::IpAddr;
 use std::ops::ControlFlow::{self, Continue};
 use std::path::PathBuf;
 
-use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::contract::{EtcdSettings, Order, Paths};
+use etcd_operator_node::host::has_address;
 use etcd_operator_node::render::{self, PeerUrlDiffers, Start};
-use etcd_operator_types::EtcdVersion;
+use etcd_operator_types::{EtcdVersion, url};
 
 use crate::args::KeeperArgs;
 use crate::keeper::{Keeper, Next, StopCause};
@@ -84,6 +86,25 @@ impl Mode {
         if let Some(kubeadm) = &mut self.kubeadm {
             kubeadm.reset_stall_timer();
         }
+    }
+
+    /// The member's address, if etcd could listen there now. See [`Self::flags`] for `failures`.
+    pub fn available_address(&self, order: &Order, failures: u32) -> Option<IpAddr> {
+        match &self.kubeadm {
+            Some(kubeadm) => Some(kubeadm.bindable_arguments(failures)?.peer()?.ip()),
+            None => order.etcd.ip().filter(|ip| has_address(*ip)),
+        }
+    }
+
+    /// The settings of an etcd that runs at another address than the ordered one. The keeper reaches
+    /// it over loopback, because its certificate may not name that address.
+    pub fn settings_at(&self, ordered: &EtcdSettings, ip: IpAddr) -> EtcdSettings {
+        let client_url = match &self.kubeadm {
+            Some(_) => ordered.local_url(),
+            None => url::on_localhost(&ordered.client_url),
+        };
+        let peer_url = url::with_ip(&ordered.peer_url, ip);
+        EtcdSettings { peer_url, client_url, ..ordered.clone() }
     }
 
     /// Renders etcd's flags, after it has failed to start so many times in a row.

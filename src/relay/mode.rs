@@ -1,7 +1,7 @@
 //! What differs between a relay on a kubeadm node and any other. No other code asks which kind of
 //! node it runs on.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use etcd_operator_node::kubeadm::HeldFlag;
@@ -38,6 +38,14 @@ impl Mode {
     /// Where the calls go that an API server does not make. With `None` they are refused.
     pub(crate) fn local_member(&self) -> Option<&[SocketAddr]> {
         self.local_member.as_deref()
+    }
+
+    /// The address by which the API server knows the node's own member, if `url` is another
+    /// address of that member.
+    pub(crate) fn loopback_of_member_at(&self, url: &str) -> Option<IpAddr> {
+        let dialed = address(url)?;
+        let loopback = self.etcd_port.as_ref()?.address.ip();
+        (self.local_member()?.contains(&dialed) && dialed.ip() != loopback).then_some(loopback)
     }
 
     /// Whether the API server connects to this port of the relay.

@@ -72,6 +72,10 @@ pub enum HoldReason {
     PauseTooLong,
     /// The step would change the members, which Cluster API owns.
     MembershipNotOwned,
+    /// The only adopted node has another address than its manifest or its certificates name.
+    AddressChanged,
+    /// A member runs, but its Node is gone, so no agent manages it.
+    MemberUnmanaged,
 }
 
 /// What the operator is waiting for.

@@ -1,6 +1,6 @@
 //! The URLs of etcd members. The operator writes them as `https://<IP>:<port>`.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use http::Uri;
 
@@ -29,6 +29,30 @@ pub fn address(url: &str) -> Option<SocketAddr> {
 pub fn canonical(url: &str) -> String {
     strict_address(url)
         .map_or_else(|| url.to_owned(), |it| https(it.ip().to_canonical(), it.port()))
+}
+
+/// A URL of the operator's form with another IP. Any other text is returned as it is.
+#[must_use]
+pub fn with_ip(url: &str, ip: IpAddr) -> String {
+    strict_address(url).map_or_else(|| url.to_owned(), |address| https(ip, address.port()))
+}
+
+/// `127.0.0.1` or `::1`, whichever is of the same family as `ip`.
+#[must_use]
+pub fn localhost_for(ip: IpAddr) -> IpAddr {
+    match ip {
+        IpAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+        IpAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+    }
+}
+
+/// The URL of the same port on loopback.
+#[must_use]
+pub fn on_localhost(url: &str) -> String {
+    match strict_address(url) {
+        Some(address) => https(localhost_for(address.ip()), address.port()),
+        None => url.to_owned(),
+    }
 }
 
 /// Whether a URL can be reached only from its own machine.

@@ -105,3 +105,9 @@ pub(crate) fn reset_empties_data_root(args: &AgentArgs) -> bool {
 pub(crate) fn parse_or_default<T: DeserializeOwned + Default>(value: Option<&Value>) -> T {
     value.and_then(|value| T::deserialize(value).ok()).unwrap_or_default()
 }
+
+/// Whether the keeper runs an adopted member, so that the relay has etcd's port on loopback.
+pub(super) fn is_held(paths: &Paths) -> bool {
+    let state = super::files::read_state(paths).unwrap_or_default();
+    state.kubeadm.is_some_and(|keeper| keeper.holds)
+}

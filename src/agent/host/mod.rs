@@ -5,6 +5,7 @@
 
 pub(crate) mod binary;
 pub(crate) mod command_line;
+pub(crate) mod endpoint;
 pub(crate) mod file_cache;
 pub(crate) mod files;
 pub(crate) mod helper_pod;

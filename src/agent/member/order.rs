@@ -3,23 +3,30 @@
 
 use etcd_operator_api::member::{OrderSpec, RestartSpec, Seat, Settings};
 use etcd_operator_node::contract::{
-    EtcdSettings, FORMAT, OneShot, Order, Paths, Permission, PermissionKind, QUOTA_BYTES, Restart,
-    Run, Unless,
+    EtcdSettings, FORMAT, Layout, OneShot, Order, Paths, Permission, PermissionKind, QUOTA_BYTES,
+    Restart, Run, Unless,
 };
 use etcd_operator_node::order::is_self_hosted;
 
-use crate::host::files;
+use crate::context::MemberContext;
+use crate::host::{endpoint, files};
 use crate::problem::{Problem, ProblemReason};
 
 /// Writes the seat's order, unless the one on disk is newer or the keeper could not read it.
 pub(crate) fn write(paths: &Paths, lineage: i64, seat: &Seat) -> Result<(), Problem> {
-    let wanted = Order { keeper: seat.keeper.clone(), ..from_spec(lineage, &seat.order) };
+    let mut wanted = Order { keeper: seat.keeper.clone(), ..from_spec(lineage, &seat.order) };
     // An order to stop that no keeper has read does not show that a member was ever here.
     let is_void = |current: &Order| current.run == Run::Stop && !paths.state().exists();
     if let Some(current) =
         files::read_json::<Order>(&paths.order())?.filter(|current| !is_void(current))
     {
         check_may_replace(&current, &wanted)?;
+        // An adopted member's order is named after its node, which may have been renamed. The keeper
+        // accepts no new name for a member.
+        let is_same_member = wanted.member_id.is_some() && wanted.member_id == current.member_id;
+        if paths.layout == Layout::Kubeadm && is_same_member {
+            wanted.member_name.clone_from(&current.member_name);
+        }
         if current == wanted {
             return Ok(());
         }
@@ -121,6 +128,12 @@ pub(crate) fn from_spec(lineage: i64, spec: &OrderSpec) -> Order {
         adopt: once(adopt.map(|request| request.id)),
         release: once(release.map(|request| request.id)),
     }
+}
+
+/// The URL at which the agent reaches the member of this order.
+pub(crate) fn endpoint(context: &MemberContext, spec: &OrderSpec) -> String {
+    let has_address = |ip| context.agent.host.has_address(ip);
+    endpoint::of_member(&etcd_settings(spec), &context.paths(), has_address)
 }
 
 fn etcd_settings(spec: &OrderSpec) -> EtcdSettings {

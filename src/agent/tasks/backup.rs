@@ -22,6 +22,7 @@ use super::error::TaskError;
 use super::recording::Recorders;
 use crate::context::MemberContext;
 use crate::host::files;
+use crate::member::order;
 use crate::task::Task;
 
 /// Starts the first request that has no report, and returns the reports of the others.
@@ -91,7 +92,7 @@ async fn take(
 ) -> Result<BackupTaken, TaskError> {
     let dir = context.paths().backups().join(&request.name);
     files::make_dir(&dir, 0o700)?;
-    let client = connect(context, &order.client_url, &context.paths().pki()).await?;
+    let client = connect(context, &order::endpoint(context, order), &context.paths().pki()).await?;
     let store = Store::directory(&dir)?;
     let keep = usize::try_from(request.keep).unwrap_or(usize::MAX);
     let retention = Retention::new(keep, request.max_age_seconds);

@@ -19,6 +19,7 @@ use tokio::task::AbortHandle;
 
 use crate::context::MemberContext;
 use crate::host::files;
+use crate::member::order;
 use crate::problem::Problem;
 
 /// The recorders of one EtcdMember, by the name of their EtcdBackup.
@@ -105,7 +106,7 @@ fn config(context: &MemberContext, request: &RecordingRequest) -> Option<Config>
     let order = &context.active_seat()?.order;
     Some(Config {
         request: super::backup::describe(context, order, &request.name, &request.cluster_uid),
-        client_url: order.client_url.clone(),
+        client_url: order::endpoint(context, order),
         window: Duration::from_secs(request.window_seconds.unsigned_abs()),
         cap: request.size_limit.map_or(Cap::Tenth, |bytes| Cap::Bytes(bytes.unsigned_abs())),
         threshold: threshold(context.args().backup_reserve, request.eviction_percent),

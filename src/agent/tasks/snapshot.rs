@@ -11,6 +11,7 @@ use super::error::TaskError;
 use crate::args::boot_pki;
 use crate::context::MemberContext;
 use crate::host::files;
+use crate::member::order;
 use crate::task::{Outcome, Task};
 
 /// The bytes that a snapshot of boot etcd leaves free: no more than the preflight check requires in
@@ -44,7 +45,8 @@ pub(crate) fn reconcile(
         Request { name: format!("boot-{id}"), id, endpoint, pki, reserve: BOOT_RESERVE }
     } else {
         let seat = context.active_seat()?;
-        let (id, endpoint) = (seat.snapshot.clone()?, seat.order.client_url.clone());
+        let id = seat.snapshot.clone()?;
+        let endpoint = order::endpoint(context, &seat.order);
         let pki = context.paths().pki();
         Request { name: format!("{MEMBER_PREFIX}{id}"), id, endpoint, pki, reserve: MEMBER_RESERVE }
     };

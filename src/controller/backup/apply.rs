@@ -13,6 +13,7 @@ use super::observe;
 use super::status::Failure;
 use crate::context::Context;
 use crate::error::{Result, api_error};
+use crate::mode;
 use crate::objects::{MemberExt as _, Request, backups, members};
 use crate::stores::{self, StoreError};
 use crate::uploads::Upload;
@@ -113,7 +114,7 @@ pub(super) async fn start_upload(
     context.uploads.start(Upload {
         dial,
         tls,
-        endpoint: order.client_url.clone(),
+        endpoint: mode::loopback_endpoint(members).unwrap_or_else(|| order.client_url.clone()),
         store,
         store_url: bucket.url(),
         request: etcd_operator_backup::Request {

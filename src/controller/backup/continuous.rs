@@ -20,6 +20,7 @@ use super::status::Failure;
 use super::{Watched, apply, observe};
 use crate::context::Context;
 use crate::error::Result;
+use crate::mode;
 use crate::nodes;
 use crate::objects::{MemberExt as _, clusters, list_readable, members};
 use crate::recorders::Config;
@@ -195,7 +196,10 @@ async fn in_bucket(
     let state = context.state(&backup.spec.cluster_name);
     let tls = state.lock().await.connections.credentials().map(|it| it.tls.clone());
     let Some(tls) = tls.filter(|_| request.cluster_id.is_some()) else { return Ok(()) };
-    let endpoints = seated.iter().filter_map(|it| Some(it.order()?.client_url.clone())).collect();
+    let endpoints = match mode::loopback_endpoint(members) {
+        Some(loopback) => vec![loopback],
+        None => seated.iter().filter_map(|seat| Some(seat.order()?.client_url.clone())).collect(),
+    };
     let window = Duration::from_secs(seconds.unsigned_abs());
     Ok(context
         .recorders

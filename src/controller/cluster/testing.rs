@@ -109,7 +109,7 @@ pub(crate) fn listed(id: u64, status: Option<MemberStatus>) -> Listed {
 }
 
 pub(crate) fn reading(members: Vec<Listed>) -> Result<Reading, Arc<ReadError>> {
-    Ok(Reading { cluster_id: ClusterId(1), members })
+    Ok(Reading { cluster_id: ClusterId(1), members, is_over_loopback: false })
 }
 
 /// The status of a healthy leader.

@@ -89,6 +89,11 @@ pub(crate) trait MemberExt {
         self.object().status.as_ref().is_some_and(|status| status.observed_generation.is_some())
     }
 
+    /// Whether its agent reports that the node lacks the address in its order.
+    fn is_address_gone(&self) -> bool {
+        self.object().status.as_ref().is_some_and(|status| status.address_gone)
+    }
+
     /// Whether the kubelet has a manifest for it.
     fn has_pod(&self) -> bool {
         self.pod_status().is_some_and(|pod| !pod.removed)

@@ -34,13 +34,15 @@ pub(crate) struct ClientKey {
 pub(crate) struct Connections {
     pub(crate) pending_key: Option<ClientKey>,
     pub(crate) dial: Arc<dyn Dial>,
+    /// The URL that is dialled in place of any other, while the only member responds there alone.
+    pub(crate) loopback: Option<String>,
     credentials: Option<Credentials>,
     clients: HashMap<String, Arc<dyn Endpoint>>,
 }
 
 impl Connections {
     pub(super) fn new(dial: Arc<dyn Dial>) -> Self {
-        Self { pending_key: None, dial, credentials: None, clients: HashMap::new() }
+        Self { pending_key: None, dial, loopback: None, credentials: None, clients: HashMap::new() }
     }
 
     /// Closes all connections, and keeps the credentials. A new certificate may need a write.
@@ -60,6 +62,7 @@ impl Connections {
     }
 
     pub(crate) async fn client(&mut self, url: &str) -> Result<Arc<dyn Endpoint>> {
+        let url = self.loopback.as_deref().unwrap_or(url);
         if let Some(client) = self.clients.get(url) {
             return Ok(client.clone());
         }

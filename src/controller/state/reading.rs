@@ -8,6 +8,8 @@ use etcd_operator_types::{ClusterId, MemberId, url};
 pub(crate) struct Reading {
     pub(crate) cluster_id: ClusterId,
     pub(crate) members: Vec<Listed>,
+    /// Whether the only member has responded over loopback, and not at its own URL.
+    pub(crate) is_over_loopback: bool,
 }
 
 impl Reading {

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use etcd_operator_etcd::wal::DataDir;
 use etcd_operator_node::contract::{Order, Paths, State};
 use etcd_operator_node::files::{Stamp, stamp};
+use etcd_operator_node::host::has_address;
 use etcd_operator_node::kubeadm::{Arguments, HeldFlag, Listeners, Manifest};
 use etcd_operator_node::relay::Status;
 use etcd_operator_node::render::{PeerUrlDiffers, Start};
@@ -207,8 +208,7 @@ impl Kubeadm {
         self.failing_since = None;
     }
 
-    /// Renders etcd's flags from those that kubeadm's pod last ran with. After every second failure
-    /// it tries those in `etcd.yaml` instead, because the node's address may have changed.
+    /// Renders etcd's flags, after it has failed to start so many times in a row.
     pub fn flags(
         &self,
         order: &Order,
@@ -216,12 +216,43 @@ impl Kubeadm {
         start: &Start<'_>,
         failures: u32,
     ) -> Result<Vec<String>, PeerUrlDiffers> {
+        let listeners =
+            if order.etcd.is_on_localhost() { Listeners::Loopback } else { Listeners::Public };
+        self.arguments(failures).render(order, version, start, listeners, is_in_environment)
+    }
+
+    /// The arguments with which etcd starts after so many failures.
+    pub(super) fn arguments(&self, failures: u32) -> Arguments {
+        self.bindable_arguments(failures).unwrap_or_else(|| self.args.arguments.clone())
+    }
+
+    /// The arguments whose addresses the node has: those that kubeadm's pod last ran with, or else
+    /// those in `etcd.yaml`. After every second failure the file's come first, because an
+    /// administrator may have corrected them.
+    pub fn bindable_arguments(&self, failures: u32) -> Option<Arguments> {
         // Flags that were written for another image are not tried, because etcd exits on a flag
         // that it does not know.
         let is_usable = |file: &&Manifest| file.image() == self.args.image && file.member().is_ok();
-        let of_file = self.manifest.as_ref().filter(|_| failures % 2 == 1).filter(is_usable);
-        let arguments = of_file.map_or_else(|| self.args.arguments.clone(), Manifest::arguments);
-        arguments.render(order, version, start, Listeners::Public, is_in_environment)
+        let mut candidates = vec![self.args.arguments.clone()];
+        candidates.extend(self.manifest.as_ref().filter(is_usable).map(Manifest::arguments));
+        if failures % 2 == 1 {
+            candidates.reverse();
+        }
+        candidates.retain(|arguments| arguments.listening_ips().all(has_address));
+        // Wildcard listeners can be bound at any address, so the advertised one decides.
+        let is_at_own_address =
+            |arguments: &&Arguments| arguments.peer().is_some_and(|peer| has_address(peer.ip()));
+        candidates.iter().find(is_at_own_address).or(candidates.first()).cloned()
+    }
+
+    /// The order with the URLs in `etcd.yaml`, at which kubeadm's etcd listens.
+    pub(super) fn with_manifest_urls(&self, order: &Order) -> Order {
+        let mut order = order.clone();
+        if let Some(Ok(member)) = self.manifest.as_ref().map(Manifest::member) {
+            order.etcd.peer_url = format!("https://{}", member.peer);
+            order.etcd.client_url = format!("https://{}", member.client);
+        }
+        order
     }
 }
 

@@ -46,16 +46,17 @@ impl Kubeadm {
         let mut private = self.start_private_etcd(keeper, &running.order);
         let timeout = if may_take_back { keeper.args.timing.release } else { LONGEST_BACKOFF };
         let mut deadline = instant() + timeout;
+        let of_kubeadm = self.with_manifest_urls(&running.order);
         while next == Next::Decide {
             if let Some(etcd) = private.take_if(|etcd| self.must_stop(&keeper.paths, etcd)) {
                 next = keeper.stop_etcd(&etcd, DRAIN).await;
             }
-            if is_peer_port_open(&running.order).await {
+            if is_peer_port_open(&of_kubeadm).await {
                 deadline = instant() + GONE_AFTER;
                 if let Some(etcd) = private.take() {
                     next = keeper.stop_etcd(&etcd, DRAIN).await;
                 }
-                let target = Target::with_fallback(&running.order, &keeper.paths);
+                let target = Target::with_fallback(&of_kubeadm, &keeper.paths);
                 if readiness::is_ready(target, Check::Serving).await {
                     break;
                 }
@@ -100,7 +101,7 @@ impl Kubeadm {
             return None;
         }
         let (version, start) = (keeper.version.as_ref()?, Start::Data(InitialCheck::Off));
-        let arguments = self.args.arguments.clone();
+        let arguments = self.arguments(0);
         let flags = arguments.render(order, version, &start, Listeners::Private, is_in_environment);
         Child::spawn(&keeper.args.etcd, &flags.ok()?, None, Environment::Inherited)
             .inspect_err(|error| tracing::error!(%error, "cannot start etcd"))

@@ -13,8 +13,8 @@ use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
 use super::facts::Observation;
-use super::orphaned_data;
 use super::table::Decision;
+use super::{address, orphaned_data};
 use crate::keeper::Keeper;
 use crate::mode::Mode;
 use crate::process::child::Child;
@@ -82,6 +82,11 @@ pub fn launch(
     drop(disk::lock(&data_dir).map_err(LaunchError::Lock)?);
     let (owner, start) =
         member_and_start(order, observed, &data_dir).ok_or(LaunchError::NoIdentity)?;
+    let relocated = match start {
+        Start::Data(_) => address::relocated(keeper, mode, order, owner.member),
+        Start::Join(..) | Start::New(_) => None,
+    };
+    let order = relocated.as_ref().unwrap_or(order);
     let flags = mode.flags(order, version, &start, keeper.backoff.failures())?;
     let is_first = matches!(observed.decision, Decision::Join(_) | Decision::Bootstrap(_));
     if is_first && !mode.allows_first_start() {

@@ -1,5 +1,6 @@
 //! Starting etcd: gather the [`facts`], decide with the [`table`], and launch.
 
+mod address;
 pub mod facts;
 pub mod inspection;
 pub mod launch;

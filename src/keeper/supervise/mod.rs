@@ -1,5 +1,6 @@
 //! The main loop: load the order, observe, decide and act, and repeat whenever something changes.
 
+mod address_check;
 mod cluster_checks;
 mod decide;
 mod drain;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
+use super::address_check::AddressCheck;
 use super::cluster_checks::ClusterChecks;
 use super::first_proposal::FirstProposal;
 use super::order_checks::OrderChecks;
@@ -60,6 +61,7 @@ impl Supervisor {
         // An inherited etcd may have exited before this keeper listened for SIGCHLD.
         check_exit(running)?;
         let (mut is_order_new, mut first_proposal) = (true, FirstProposal::default());
+        let mut address = AddressCheck::default();
         loop {
             if is_order_new {
                 order.apply(keeper, running)?;
@@ -80,6 +82,7 @@ impl Supervisor {
                 upgrader.advance(keeper, Some(running)).await?;
             }
             order.check_restart(keeper, running).await?;
+            address.check(keeper, mode, running).await?;
             cluster.advance_watermark(keeper).await;
             cluster.check_membership(keeper, mode, running).await?;
             cluster.confirm_peers(keeper, running).await?;

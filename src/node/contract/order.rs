@@ -1,8 +1,10 @@
 //! `order.json`: the desired state of the node's member.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 pub use etcd_operator_types::Run;
+use etcd_operator_types::url;
 use serde::{Deserialize, Serialize};
 
 /// etcd's `--max-learners`: the size of the largest supported cluster.
@@ -126,6 +128,18 @@ pub struct EtcdSettings {
 }
 
 impl EtcdSettings {
+    /// The IP in the peer URL.
+    #[must_use]
+    pub fn ip(&self) -> Option<IpAddr> {
+        url::strict_address(&self.peer_url).map(|address| address.ip())
+    }
+
+    /// Whether the peer URL is on `127.0.0.1` or `::1`, where no other node can reach it.
+    #[must_use]
+    pub fn is_on_localhost(&self) -> bool {
+        self.ip().is_some_and(|ip| ip == url::localhost_for(ip))
+    }
+
     /// On a kubeadm node, the URL at which the member serves the node's relay.
     #[must_use]
     pub fn local_url(&self) -> String {

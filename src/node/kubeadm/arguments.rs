@@ -32,6 +32,8 @@ pub enum Listeners {
     /// the lock on the database instead of exiting. The keeper's etcd still reaches its peers,
     /// because it opens those connections itself.
     Private,
+    /// Only on loopback, for the relay and the keeper, because the node has lost its address.
+    Loopback,
 }
 
 impl Arguments {
@@ -131,6 +133,10 @@ impl Arguments {
                 self.remove(&[METRICS, "listen-client-http-urls"]);
                 self.set(CLIENT, &for_relay);
                 self.set("listen-peer-urls", "https://127.0.0.1:0");
+            }
+            Listeners::Loopback => {
+                self.set_listeners(etcd, Listeners::Private);
+                self.set(METRICS, &format!("http://127.0.0.1:{}", etcd.metrics_port));
             }
         }
     }

@@ -11,6 +11,7 @@ pub(super) const CLIENT: &str = "listen-client-urls";
 pub(super) const METRICS: &str = "listen-metrics-urls";
 pub(super) const PEER_URLS: &str = "initial-advertise-peer-urls";
 const CLIENT_URLS: &str = "advertise-client-urls";
+const LISTENER_FLAGS: [&str; 4] = [CLIENT, METRICS, "listen-client-http-urls", "listen-peer-urls"];
 const PORTS: Ports = Ports::SELF_HOSTED;
 
 /// A TCP listener. The only host name that etcd accepts for one is `localhost`.
@@ -37,6 +38,12 @@ impl Listener {
 impl Arguments {
     pub(super) fn listeners(&self, flag: &str) -> impl Iterator<Item = Listener> {
         self.list(flag).filter_map(Listener::parse)
+    }
+
+    /// The IPs that the node must have for etcd to start.
+    pub fn listening_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let listeners = LISTENER_FLAGS.into_iter().flat_map(|flag| self.listeners(flag));
+        listeners.map(|listener| listener.address.ip()).filter(|ip| !ip.is_unspecified())
     }
 
     /// The advertised peer URL at which the operator knows the member.
@@ -93,7 +100,7 @@ impl Arguments {
 
     /// Reports listeners on the ports that the keeper needs for etcd and for its own probes.
     fn check_reserved_ports(&self, findings: &mut Vec<Finding>) {
-        for flag in [CLIENT, METRICS, "listen-client-http-urls", "listen-peer-urls"] {
+        for flag in LISTENER_FLAGS {
             for port in [PORTS.metrics, PORTS.client_http, PORTS.probe] {
                 let is_usable_metrics_listener =
                     |it: Listener| flag == METRICS && port == PORTS.metrics && !it.is_tls;

@@ -111,6 +111,10 @@ impl fmt::Display for Finding {
 const LEFT_TO_OPERATOR: &str =
     "the operator runs this cluster and handles this; see `kubectl etcd status`";
 
+/// The operator corrects a peer URL only once it reaches the member, which may take new certificates.
+const AFTER_ADDRESS_CHANGE: &str = "see `kubectl etcd status`; if the node's address has changed, \
+                                    follow docs/runbooks/addresses-changed.md";
+
 /// The flags of the command stay the same, so that the repair is of the same etcd.
 const FIX: &str = "run this command again with `--fix`";
 const MANUAL: &str = "docs/doctor.md";
@@ -134,6 +138,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
     for finding in &mut all {
         let obstacle = match finding.repair {
             None | Some(Repair::Salvage) => continue,
+            Some(Repair::UpdatePeerUrl { .. }) if facts.is_managed => AFTER_ADDRESS_CHANGE,
             Some(_) if facts.is_managed => LEFT_TO_OPERATOR,
             // Nothing can be changed, nor is it known what would be safe.
             Some(_) if facts.listing != Listing::Linearizable => {

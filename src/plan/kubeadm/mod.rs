@@ -3,6 +3,7 @@
 //! kubeadm decides which members there are, and what they run. The operator decides only who runs
 //! them, and replaces a member whose data is lost on the same node.
 
+pub(crate) mod address;
 pub mod cleanup;
 mod findings;
 pub(crate) mod membership;

@@ -102,7 +102,7 @@ pub(super) fn leave_to_kubeadm(seat: &Seat) -> Plan {
 }
 
 /// Gives a seat to the voters that kubeadm has added. During a release, only a member that the
-/// keeper still runs needs one.
+/// keeper still runs needs one. A renamed node gets its member's seat once its old Node is deleted.
 pub(crate) fn seat_voters(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let kubeadm = o.kubeadm.as_ref()?;
     let mut unseated = kubeadm.nodes.iter().filter(|node| {
@@ -111,6 +111,11 @@ pub(crate) fn seat_voters(o: &Observed, members: &[ListedMember]) -> Option<Plan
     });
     unseated.find_map(|node| {
         let member = members.iter().find(|it| it.peer_urls.contains(&node.peer_url))?;
+        let is_of_other_node =
+            |seat: &Seat| seat.ordered == Some(member.id) && !kubeadm.deleted.contains(&seat.node);
+        if o.seats.iter().any(is_of_other_node) {
+            return None;
+        }
         let step = Step::SeatVoter { node: node.name.clone(), member: member.id };
         (!member.is_learner && !member.name.is_empty()).then_some(Plan::Do(step))
     })

@@ -29,6 +29,8 @@ pub struct Cluster<'a> {
     pub pivot: Option<Pivot<'a>>,
     /// etcd's member list, if it could be read.
     pub listed: Option<Vec<Listed<'a>>>,
+    /// The node of the only voter, if the last member list that was read had only one.
+    pub sole_voter: Option<&'a str>,
     /// The eligible nodes that have no EtcdMember, with their addresses.
     pub new_nodes: Vec<(NodeName, Vec<IpAddr>)>,
     /// Its EtcdMembers. An [`Edit`] names one by its index here.
@@ -91,6 +93,8 @@ pub struct Object<'a> {
     pub is_eligible: bool,
     /// The addresses of its Node.
     pub addresses: Vec<IpAddr>,
+    /// Whether its agent reports that the node lacks the address in its order.
+    pub is_address_gone: bool,
     /// Whether its agent is asked to count connections.
     pub counts_clients: bool,
     /// Its order, if it has or has had a seat.
@@ -173,6 +177,8 @@ pub enum Edit {
     CancelDrain,
     /// Have its keeper query these endpoints.
     SetPeers(Vec<String>),
+    /// Give the sole voter's order this address.
+    SetAddress(IpAddr),
     /// Try this pod.
     SetPod(Candidate),
     /// Update boot etcd's endpoint and node, and drop the snapshot of an aborted pivot.
@@ -297,7 +303,7 @@ impl Cluster<'_> {
         Some(self.reseat(object, found))
     }
 
-    fn correct_order(&self, object: &Object<'_>) -> [Option<Edit>; 4] {
+    fn correct_order(&self, object: &Object<'_>) -> [Option<Edit>; 5] {
         let Some(order) = object.order.as_ref().filter(|_| object.role == Role::Member) else {
             return Default::default();
         };
@@ -311,7 +317,22 @@ impl Cluster<'_> {
             is_abandoned.then_some(Edit::CancelDrain),
             self.peers(order, phase).map(Edit::SetPeers),
             order.pod.and_then(|pod| pod.candidate()).map(Edit::SetPod),
+            self.new_address(object, order).map(Edit::SetAddress),
         ]
+    }
+
+    /// A sole voter whose node has another address serves only on loopback, so its order must move
+    /// before etcd's member list can. Both the Node and the agent must have lost the old address.
+    fn new_address(&self, object: &Object<'_>, order: &Order<'_>) -> Option<IpAddr> {
+        let old = order.ip?;
+        let is_out_of_reach = self.listed.is_none() && self.sole_voter == Some(object.node);
+        let is_gone = object.is_address_gone && !object.addresses.contains(&old);
+        // Certificates are signed only for the addresses of eligible Nodes.
+        let gets_certificates = self.mode.uses_node_addresses && object.is_eligible;
+        if !(is_out_of_reach && is_gone && gets_certificates) {
+            return None;
+        }
+        object.addresses.iter().copied().find(|new| new.is_ipv4() == old.is_ipv4())
     }
 
     /// The node knows a later order than its EtcdMember, so the count goes on from there.

@@ -12,3 +12,4 @@ pub(crate) mod readdress;
 pub(crate) mod replace;
 pub(crate) mod scale_down;
 pub(crate) mod scale_up;
+pub(crate) mod unmanaged;

@@ -27,6 +27,8 @@ pub struct Kubeadm {
     pub was_checked: bool,
     /// Whether Cluster API manages the nodes. It removes any member that it does not expect.
     pub is_cluster_api: bool,
+    /// Whether the only member responds over loopback alone, because its node's address has changed.
+    pub is_over_loopback: bool,
     /// The control-plane nodes.
     pub nodes: Vec<KubeadmNode>,
     /// The nodes that have a seat, but no Node object.

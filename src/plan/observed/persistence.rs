@@ -32,6 +32,8 @@ impl Persistence {
             | HoldReason::KeeperHandOverFailed
             | HoldReason::AdoptionFailed
             | HoldReason::PauseTooLong
+            | HoldReason::AddressChanged
+            | HoldReason::MemberUnmanaged
             | HoldReason::MembershipNotOwned => Self::Permanent,
             // Nodes register, etcd and relays start, and clients reconnect.
             HoldReason::NoControlNode

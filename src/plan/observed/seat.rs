@@ -58,7 +58,7 @@ pub enum Address {
     /// They are, as far as is known.
     Right,
     /// The node no longer has the address. If the seat has a member, the agent has confirmed that
-    /// since the member went down.
+    /// since the member went down, or an adopted member already serves at the new address.
     Moved {
         /// The peer URL that it is to have.
         to: String,

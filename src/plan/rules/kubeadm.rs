@@ -4,11 +4,11 @@ use super::steps::StepRule::{self, Decides, Defers, PrefersDeferred};
 use super::steps::{etcd_unreachable, first_plan, paused, unhealthy_members};
 use crate::base::quorum::is_healthy;
 use crate::maintenance::{corruption, leader, nospace};
-use crate::membership::{evict, replace, scale_up};
+use crate::membership::{evict, replace, scale_up, unmanaged};
 use crate::rollout::{keeper_upgrade, restart};
 use crate::{HoldReason, Observed, Plan, kubeadm};
 
-const STEP_RULES: [StepRule; 25] = [
+const STEP_RULES: [StepRule; 28] = [
     Decides(paused),
     Decides(kubeadm::preflight::before_etcd),
     Decides(etcd_unreachable),
@@ -23,6 +23,7 @@ const STEP_RULES: [StepRule; 25] = [
     Decides(kubeadm::membership::remove_deleted),
     Decides(kubeadm::membership::await_join),
     Decides(replace::plan),
+    Decides(kubeadm::address::follow),
     Decides(kubeadm::membership::before_restore),
     Decides(evict::plan),
     Defers(scale_up::after_pivot, |reason, _| {
@@ -36,6 +37,8 @@ const STEP_RULES: [StepRule; 25] = [
     // From here on, all members are healthy. Defragmentation goes on while kubeadm is awaited.
     Decides(leader::slow_disk),
     Decides(kubeadm::defragment),
+    Decides(unmanaged::plan),
+    Decides(kubeadm::address::unreachable),
     // These holds must not block a keeper upgrade, which may resolve them.
     Defers(kubeadm::takeover::plan, |reason, _| {
         matches!(reason, HoldReason::AdoptionFailed | HoldReason::AdoptionRefused)

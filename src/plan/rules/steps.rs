@@ -7,7 +7,7 @@ use StepRule::{Decides, Defers, PrefersDeferred, UnlessDeferred};
 use crate::base::quorum::is_healthy;
 use crate::base::unreachable;
 use crate::maintenance::{corruption, defragment, leader, nospace};
-use crate::membership::{bootstrap, evict, readdress, replace, scale_down, scale_up};
+use crate::membership::{bootstrap, evict, readdress, replace, scale_down, scale_up, unmanaged};
 use crate::rollout::{keeper_upgrade, restart};
 use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, WaitFor, pivot};
 
@@ -15,7 +15,7 @@ use crate::{Etcd, HoldReason, ListedMember, Observed, Plan, WaitFor, pivot};
 pub const SIZES: RangeInclusive<u32> = 1..=9;
 
 /// All step rules, in the order in which they are tried.
-const STEP_RULES: [StepRule; 28] = [
+const STEP_RULES: [StepRule; 29] = [
     Decides(pivot::removal::in_flight),
     Decides(invalid_size),
     Decides(paused),
@@ -43,6 +43,7 @@ const STEP_RULES: [StepRule; 28] = [
     PrefersDeferred(unhealthy_members),
     // From here on, all members are healthy.
     Decides(leader::slow_disk),
+    Defers(unmanaged::plan, |_, _| true),
     Defers(keeper_upgrade::plan, |_, _| true),
     UnlessDeferred(restart::remaining),
     Decides(defragment::plan),

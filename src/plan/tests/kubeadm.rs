@@ -1,5 +1,6 @@
 //! The adoption of a kubeadm cluster, its release, and what kubeadm does in between.
 
+mod changed_nodes;
 mod membership;
 mod phase;
 mod preflight;
@@ -38,6 +39,7 @@ fn cluster(states: &[AdoptionState]) -> Observed {
         was_adopted: false,
         was_checked: false,
         is_cluster_api: false,
+        is_over_loopback: false,
         nodes: (1..).zip(states).map(node).collect(),
         deleted: Vec::new(),
         backup: Backup::Taken,

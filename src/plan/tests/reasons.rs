@@ -31,6 +31,7 @@ fn every_reason_is_tested_here_or_listed() {
         include_str!("rollout.rs"),
         include_str!("bootstrap.rs"),
         include_str!("space.rs"),
+        include_str!("kubeadm/changed_nodes.rs"),
         include_str!("kubeadm/takeover.rs"),
         include_str!("kubeadm/membership.rs"),
         include_str!("kubeadm/preflight.rs"),

@@ -361,3 +361,11 @@ fn a_lost_voter_is_replaced_whatever_its_keeper_reported_last() {
         KeeperView::Refused { reason: "ArchiveFull".into(), message: "make room".into() };
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
 }
+
+#[test]
+fn a_healthy_member_without_a_node_is_reported_and_never_removed() {
+    let mut o = after_the_pivot(3);
+    o.nodes.remove(2);
+    o.seats[2].away_since = Some(EPOCH);
+    holds(&o, HoldReason::MemberUnmanaged, "quorum guard");
+}

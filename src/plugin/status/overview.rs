@@ -114,12 +114,7 @@ impl Observed {
         let mut notices = notices::conditions(&status, &message);
         notices.extend(self.refused_write.clone().map(notices::refused_write));
         notices.extend(self.pod_problems.iter().cloned().map(notices::pod));
-        let has_no_agent = |member: &&EtcdMember| {
-            member.spec.role == Role::Member
-                && !member.spec.node_gone
-                && self.agents.on(&member.spec.node_name, self.now) == Agent::Down
-        };
-        notices.extend(self.members.iter().filter(has_no_agent).map(notices::no_agent));
+        notices.extend(self.members_without_agent().map(notices::no_agent));
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));
@@ -204,10 +199,34 @@ impl Observed {
         match condition(ConditionType::Ready) {
             Some(ready) if ready.status == "True" || is_settled => {
                 let unrecorded = self.own_backups().find_map(|it| self.without_recorder(it));
-                unrecorded.unwrap_or((Verdict::Healthy, String::new(), String::new()))
+                let fault = self.without_agent().or(unrecorded);
+                fault.unwrap_or((Verdict::Healthy, String::new(), String::new()))
             }
             Some(_) | None => (Verdict::Progressing, reported.0, reported.1),
         }
+    }
+
+    /// The members whose Node exists, and runs no agent. The controller reports a deleted Node.
+    fn members_without_agent(&self) -> impl Iterator<Item = &EtcdMember> {
+        self.members.iter().filter(|member| {
+            member.spec.role == Role::Member
+                && !member.spec.node_gone
+                && self.agents.on(&member.spec.node_name, self.now) == Agent::Down
+        })
+    }
+
+    /// The verdict if a member has no agent, which would renew its certificates and repair it.
+    fn without_agent(&self) -> Option<(Verdict, String, String)> {
+        let nodes = self.members_without_agent().map(|member| member.spec.node_name.as_str());
+        let nodes = Vec::from_iter(nodes);
+        let message = format!(
+            "etcd is healthy, but no agent is running on {} (kubectl -n {} get pods -o wide -l \
+             app.kubernetes.io/component=agent)",
+            nodes.join(" or "),
+            self.cluster.namespace().unwrap_or_default()
+        );
+        let reason = BackupReason::AgentSilent.to_string();
+        (!nodes.is_empty()).then_some((Verdict::Unhealthy, reason, message))
     }
 
     /// The verdict if no node that should record this backup runs an agent. A backup's own failures

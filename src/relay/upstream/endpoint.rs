@@ -44,8 +44,7 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
     let Entry(upstream, url) = &Entry(upstream, url);
     let mut logged = String::new();
     loop {
-        let connector = upstream.tls.borrow().connector.clone();
-        let (why, is_cheap) = match Link::dial(url, &connector).await {
+        let (why, is_cheap) = match dial(upstream, url).await {
             Ok(link) => {
                 tracing::info!(url, member = %link.member, cluster = %link.cluster, "connected");
                 logged.clear();
@@ -63,6 +62,21 @@ pub(super) async fn keep(upstream: Arc<Upstream>, url: String) {
         let is_urgent = upstream.until(|route| (is_cheap && route.home.is_none()).then_some(()));
         let _ = timeout(SLOW - FAST, is_urgent).await;
     }
+}
+
+/// After a change of the node's address, kubeadm's certificate for the node's own member lacks it.
+/// That member is then verified as the API server would verify it, by its loopback address.
+/// Otherwise the API server's connections would hang on the relay after a release.
+async fn dial(upstream: &Upstream, url: &str) -> Result<Link, DialError> {
+    let connector = upstream.tls.borrow().connector.clone();
+    let rejection = match Link::dial(url, &connector).await {
+        Err(error) if is_rejection(&error) => error,
+        other => return other,
+    };
+    let Some(loopback) = lock(&upstream.view).mode().loopback_of_member_at(url) else {
+        return Err(rejection);
+    };
+    Link::dial_as(url, Some(loopback), &connector).await.map_err(|_| rejection)
 }
 
 /// A rejected certificate costs both sides a handshake and a line in etcd's log, so it is not tried

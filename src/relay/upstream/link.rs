@@ -1,6 +1,7 @@
 //! The connections to one endpoint, and calls on them.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -144,10 +145,19 @@ impl PartialEq for Link {
 
 impl Link {
     pub(crate) async fn dial(url: &str, tls: &TlsConnector) -> Result<Self, DialError> {
+        Self::dial_as(url, None, tls).await
+    }
+
+    /// With `certified`, the member's certificate must name that address instead of the URL's host.
+    pub(super) async fn dial_as(
+        url: &str,
+        certified: Option<IpAddr>,
+        tls: &TlsConnector,
+    ) -> Result<Self, DialError> {
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme() == Some(&Scheme::HTTPS));
         let authority = uri.as_ref().and_then(Uri::authority).ok_or(DialError::Url)?;
         let closed = CancellationToken::new();
-        let dial = |lane| Connection::dial(authority, tls, lane, &closed);
+        let dial = |lane| Connection::dial(authority, certified, tls, lane, &closed);
         let (calls, ids) = dial(Lane::Calls).await?;
         let ((lists, of_lists), (watches, of_watches)) =
             tokio::try_join!(dial(Lane::Lists), dial(Lane::Watches))?;
@@ -223,12 +233,16 @@ impl Connection {
     /// Connects, and asks who is there before any request is sent.
     async fn dial(
         authority: &Authority,
+        certified: Option<IpAddr>,
         tls: &TlsConnector,
         lane: Lane,
         closed: &CancellationToken,
     ) -> Result<(Self, (ClusterId, MemberId)), DialError> {
         let host = authority.host().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| DialError::Url)?;
+        let name = match certified {
+            Some(ip) => ServerName::from(ip),
+            None => ServerName::try_from(host.to_owned()).map_err(|_| DialError::Url)?,
+        };
         let tcp = timeout(
             CONNECT_TIMEOUT,
             TcpStream::connect((host, authority.port_u16().ok_or(DialError::Url)?)),

@@ -135,6 +135,11 @@ impl View {
         (self.config, self.state) = (config, state);
     }
 
+    /// The mode by the current configuration, because the node's address may have changed.
+    pub(super) fn mode(&self) -> Mode {
+        Mode::of(&self.config)
+    }
+
     pub(super) fn urls(&self) -> BTreeSet<String> {
         self.config.endpoints.iter().chain(&self.state.endpoints).cloned().collect()
     }
@@ -188,8 +193,7 @@ impl View {
             return;
         }
         let voters = || members.iter().filter(|member| !member.is_learner);
-        // The current configuration applies, because the node's address may have changed.
-        let mode = Mode::of(&self.config);
+        let mode = self.mode();
         let own =
             voters().find(|it| mode.is_on_node(it, &self.config.node)).map(|it| MemberId(it.id));
         self.router

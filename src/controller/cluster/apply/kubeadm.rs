@@ -1,7 +1,7 @@
 //! Writes the requests to the nodes of a kubeadm cluster.
 
 use etcd_operator_api::member::{
-    ClientRequest, EtcdMember, EtcdMemberSpec, KubeadmSpec, RestartSpec, Seat,
+    ClientRequest, EtcdMember, EtcdMemberSpec, KubeadmSpec, RestartSpec, Role, Seat,
 };
 use etcd_operator_plan::lifecycle::member_sync::Match;
 use etcd_operator_plan::membership::numbering::OrderVersion;
@@ -59,6 +59,7 @@ pub(super) async fn seat_voter(
 ) -> StepResult {
     let member = view.require(node)?;
     let Some(ip) = view.member_ip(node.as_str()) else { return Ok(Applied::NotYet) };
+    forget_former_name(context, view, id).await?;
     let lineage = view.status.lineage.max(member.spec.lineage).max(member.known_order().lineage);
     let ordered = member.order().map_or(0, |order| order.sequence);
     let OrderVersion { sequence: known, .. } = member.known_order();
@@ -68,6 +69,18 @@ pub(super) async fn seat_voter(
     };
     members::change(context, member, edit).await?;
     Ok(Applied::Done)
+}
+
+/// Drops the seat that a renamed node has under its former name. It is not released, because that
+/// order would stop the member if the node got its name back.
+async fn forget_former_name(context: &Context, view: &View, id: MemberId) -> Result<()> {
+    let former = view.seats().into_iter().find(|member| view.ordered_id(member) == Some(id));
+    let Some(former) = former else { return Ok(()) };
+    let edit = |spec: &mut EtcdMemberSpec| {
+        spec.role = Role::Candidate;
+        spec.seat = None;
+    };
+    members::change(context, former, edit).await.map(drop)
 }
 
 pub(super) async fn back_up(context: &Context, view: &View, node: &NodeName) -> StepResult {

@@ -6,7 +6,7 @@ use etcd_operator_api::member::{
 use etcd_operator_client::unique_id;
 use etcd_operator_plan::lifecycle::member_sync::{Action, Cluster, Edit, Match};
 use etcd_operator_plan::rollout::pod::Candidate;
-use etcd_operator_types::{NodeName, PivotPhase};
+use etcd_operator_types::{NodeName, PivotPhase, url};
 use kube::ResourceExt as _;
 
 use super::{kubeadm, seats};
@@ -69,7 +69,7 @@ async fn create_boot(context: &Context, view: &View) -> Result<bool> {
 }
 
 async fn apply(context: &Context, view: &View, member: &EtcdMember, edit: &Edit) -> Result<bool> {
-    if let Edit::Reseat(..) | Edit::CancelDrain | Edit::SetPeers(_) = edit {
+    if let Edit::Reseat(..) | Edit::CancelDrain | Edit::SetPeers(_) | Edit::SetAddress(_) = edit {
         tracing::info!(member = member.name_any(), ?edit, "correcting the EtcdMember");
     }
     let update = |edit: &(dyn Fn(&mut EtcdMemberSpec) + Sync)| {
@@ -106,6 +106,13 @@ async fn apply(context: &Context, view: &View, member: &EtcdMember, edit: &Edit)
         Edit::SetPeers(peers) => {
             members::update_order(context, member, |order| {
                 seats::set_peers(view, order, peers.clone())
+            })
+            .await
+        }
+        Edit::SetAddress(ip) => {
+            members::update_order(context, member, |order| {
+                order.peer_url = url::with_ip(&order.peer_url, *ip);
+                order.client_url = url::with_ip(&order.client_url, *ip);
             })
             .await
         }

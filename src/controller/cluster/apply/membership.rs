@@ -196,8 +196,8 @@ pub(super) async fn readdress(
         let Some(seat) = &mut spec.seat else { return };
         (seat.order.peer_url, seat.order.client_url) =
             (peer_url.clone(), url::https(ip, client_port));
-        // An etcd that is still running listens at the old address.
-        seat.order.restart = id.map(|_| restart.clone());
+        // An etcd that is still running listens at the old address, unless it is healthy.
+        seat.order.restart = id.filter(|_| !view.is_healthy(member)).map(|_| restart.clone());
         seat.order.sequence += 1;
     };
     members::change(context, member, edit).await?;

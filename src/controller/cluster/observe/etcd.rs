@@ -14,6 +14,7 @@ use kube::{Resource as _, ResourceExt as _};
 use super::maintenance;
 use crate::cluster::view::View;
 use crate::error::{CaError, ReadError};
+use crate::mode;
 use crate::objects::MemberExt as _;
 use crate::state::{Connections, Health, Listed, READ_TIMEOUT, Reading};
 
@@ -31,14 +32,28 @@ pub(crate) async fn read(
     if let Some(error) = view.credentials_error() {
         return Err(ReadError::Ca(error.clone()));
     }
+    connections.loopback = None;
     // Another boot etcd may have started at the old one's endpoint.
     let unrecorded = unrecorded_endpoints(view, connections).await;
     let endpoints = if unrecorded.is_empty() { view.endpoints() } else { unrecorded };
-    let mut list = connections.member_list(&endpoints, cluster_id(view)).await?;
+    let mut list = match connections.member_list(&endpoints, cluster_id(view)).await {
+        Ok(list) => list,
+        Err(error) => list_over_loopback(view, connections).await.ok_or(error)?,
+    };
     if !view.mode.uses_node_addresses {
         list.members.iter_mut().for_each(keep_own_address);
     }
     Ok(statuses(list, connections, health).await)
+}
+
+/// Asks a sole member whose node has another address. If it responds, the later calls of this
+/// reconcile go over loopback too.
+async fn list_over_loopback(view: &View, connections: &mut Connections) -> Option<Members> {
+    let loopback = mode::loopback_endpoint(&view.members)?;
+    let list = connections.member_list(std::slice::from_ref(&loopback), cluster_id(view)).await;
+    let list = list.ok().filter(|list| list.members.len() == 1)?;
+    connections.loopback = Some(loopback);
+    Some(list)
 }
 
 /// Drops the other client URLs of an adopted member. An order accepts no host name, and at a
@@ -79,7 +94,8 @@ async fn statuses(list: Members, connections: &mut Connections, health: &Health)
             Listed::new(member, own)
         });
     }
-    Reading { cluster_id, members: join_all(calls).await }
+    let is_over_loopback = connections.loopback.is_some();
+    Reading { cluster_id, members: join_all(calls).await, is_over_loopback }
 }
 
 /// Finds the datastore's members after its EtcdCluster and EtcdMembers were deleted and re-created.

@@ -72,6 +72,16 @@ pub(super) fn ignores_order(member: &EtcdMember) -> bool {
     member.kubeadm_status().is_some_and(|status| !status.held)
 }
 
+/// Whether the member is healthy, and advertises the address in its node's manifest.
+pub(super) fn serves_at_manifest_address(view: &View, member: &EtcdMember) -> bool {
+    let Some(Ok(ip)) = member.manifest().map(|manifest| manifest.address.parse()) else {
+        return false;
+    };
+    let url = url::https(ip, view.ports().client);
+    view.ordered_member(member)
+        .is_some_and(|listed| listed.is_healthy() && listed.client_url() == Some(&url))
+}
+
 pub(crate) fn is_cluster_api(view: &View) -> bool {
     goal(view).is_some() && view.nodes.iter().any(nodes::is_machine)
 }
@@ -85,6 +95,7 @@ pub(super) fn observed(view: &View, state: &Lifecycle, settle: Duration) -> Opti
         was_adopted: phase(view) == Some(AdoptionPhase::Adopted),
         was_checked: was_checked(view),
         is_cluster_api: is_cluster_api(view),
+        is_over_loopback: view.etcd.as_ref().is_ok_and(|reading| reading.is_over_loopback),
         nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
         deleted: deleted.map(|member| member.node()).collect(),
         backup: backup(view),

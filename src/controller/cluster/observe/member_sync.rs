@@ -1,5 +1,6 @@
 //! The EtcdMembers beside the nodes and etcd's member list, as the input of their rules.
 
+use etcd_operator_api::cluster::MemberRole;
 use etcd_operator_api::member::{EtcdMember, OrderSpec, Role, RunSpec};
 use etcd_operator_plan::lifecycle::member_sync::{self, Cluster, Keeper, Object, Order, Pivot};
 use etcd_operator_plan::rollout::pod::{Candidate, WaitingSeat};
@@ -27,8 +28,19 @@ pub(crate) fn cluster<'a>(view: &'a View, state: &Membership, holder: &str) -> C
             is_complete: view.pivot_phase() == Some(PivotPhase::Complete),
         }),
         listed: view.etcd.is_ok().then(|| view.listed().iter().map(listed).collect()),
+        sole_voter: sole_voter(view),
         new_nodes: new_nodes.map(|node| (NodeName(node.name_any()), view.own_ips(node))).collect(),
         objects: view.members.iter().map(|member| object(view, state, member)).collect(),
+    }
+}
+
+/// The status keeps the last member list while etcd cannot be read.
+fn sole_voter(view: &View) -> Option<&str> {
+    let states = view.status.member_states.iter();
+    let voters = Vec::from_iter(states.filter(|state| state.role != MemberRole::Learner));
+    match voters[..] {
+        [sole] if sole.role == MemberRole::Voter => Some(&sole.node),
+        _ => None,
     }
 }
 
@@ -56,6 +68,7 @@ fn object<'a>(view: &View, state: &Membership, member: &'a EtcdMember) -> Object
         is_marked_gone: spec.node_gone,
         is_eligible: view.eligible_node(&spec.node_name).is_some(),
         addresses: node.map(|node| view.own_ips(node)).unwrap_or_default(),
+        is_address_gone: member.is_address_gone(),
         counts_clients: !spec.count_clients.is_empty()
             || !spec.count_operator_connections.is_empty(),
         order: member.order().map(|spec| order(view, state, member, spec)),

@@ -151,8 +151,12 @@ pub(crate) fn address(view: &View, state: &Membership, member: &EtcdMember) -> A
                 }
             },
             of_node: &view.own_ips(node),
-            is_gone: is_answered
-                .then(|| member.status.as_ref().is_some_and(|status| status.address_gone)),
+            is_gone: if kubeadm::serves_at_manifest_address(view, member) {
+                // If the order has another address than the manifest, the member has left it.
+                Some(true)
+            } else {
+                is_answered.then(|| member.is_address_gone())
+            },
         };
         Some(facts.judge())
     };

@@ -45,6 +45,7 @@ fn cluster() -> Cluster<'static> {
         is_marked_gone: false,
         is_eligible: true,
         addresses: vec![IP],
+        is_address_gone: false,
         counts_clients: false,
         order: Some(order),
         keeper: Some(keeper),
@@ -64,6 +65,7 @@ fn cluster() -> Cluster<'static> {
         peer_port: 2380,
         pivot: Some(PIVOT),
         listed: Some(vec![member]),
+        sole_voter: Some("cp1"),
         new_nodes: Vec::new(),
         objects: vec![object],
     }
@@ -278,4 +280,28 @@ fn after_the_pivot_a_keeper_stops_querying_boot_etcd_and_is_told_so_once() {
             ),
         ],
     );
+}
+
+#[test]
+fn only_a_sole_voter_whose_address_is_known_to_be_gone_moves_without_etcd() {
+    let new = IpAddr::from([10, 0, 9, 1]);
+    let mut moved = Cluster { listed: None, ..cluster() };
+    moved.objects[0].addresses = vec![new];
+    moved.objects[0].is_address_gone = true;
+    assert_eq!(objects(&moved), [Action::Edit(0, Edit::SetAddress(new))]);
+
+    let obstacles: [Change; 7] = [
+        |moved| moved.sole_voter = None,
+        |moved| moved.listed = cluster().listed,
+        |moved| moved.mode = &Mode::ADOPTED,
+        |moved| moved.objects[0].is_eligible = false,
+        |moved| moved.objects[0].is_address_gone = false,
+        |moved| moved.objects[0].addresses.push(IP),
+        |moved| moved.objects[0].addresses = vec![IpAddr::from([0xfd00, 0, 0, 0, 0, 0, 0, 1])],
+    ];
+    for (number, obstacle) in obstacles.into_iter().enumerate() {
+        let mut changed = moved.clone();
+        obstacle(&mut changed);
+        assert_eq!(objects(&changed), [], "obstacle {number}");
+    }
 }

@@ -547,7 +547,7 @@ fn an_etcd_with_known_bugs_is_named_with_the_version_to_get() {
 }
 
 #[test]
-fn a_cluster_is_not_healthy_while_no_agent_records_its_continuous_backup() {
+fn a_cluster_is_not_healthy_while_a_member_has_no_agent() {
     let recording = |n| {
         let mut member = member(n, NOW, json!(null));
         member["spec"]["recordings"] =
@@ -558,10 +558,11 @@ fn a_cluster_is_not_healthy_while_no_agent_records_its_continuous_backup() {
         (vec![recording(1), recording(2)], vec![backup("default", verified())]);
     let mut observed = observed(healthy(), members, backups, Leadership::Held);
     let running = |node| agent(node, "Running", "True");
+    let starting = |node| agent(node, "Pending", "False");
     for (pods, headline) in [
         (vec![running("cp1"), running("cp2")], "Healthy\n"),
-        (vec![running("cp1")], "Healthy, with warnings\n"),
-        (vec![agent("cp1", "Pending", "False")], "Progressing\n  AgentSilent"),
+        (vec![running("cp1")], "UNHEALTHY\n  AgentSilent"),
+        (vec![starting("cp1"), starting("cp2")], "Progressing\n  AgentSilent"),
         (vec![running("cp3")], "UNHEALTHY\n  AgentSilent"),
     ] {
         observed.agents = Agents(Ok(pods));

@@ -79,6 +79,7 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
         was_adopted: cluster.was_adopted,
         was_checked: cluster.was_checked,
         is_cluster_api: false,
+        is_over_loopback: false,
         nodes: cluster.nodes.iter().enumerate().map(node).collect(),
         deleted: Vec::new(),
         backup: plan::Backup::Taken,
