@@ -135,7 +135,7 @@ impl Bed {
     /// keeps the old address; call [`Self::open`] to get the new state.
     pub fn readdress(&self, node: &Node) -> Result<Node> {
         let mut state = State::load(&self.layout)?;
-        state.options.addresses.insert(node.index, node.address + 100);
+        state.options.addresses.insert(node.index, node.readdressed().address);
         state.save(&self.layout)?;
         node::power_cut(node)?;
         let moved = state.options.node(&node.name)?;

@@ -65,6 +65,11 @@ impl Node {
     pub fn new(index: u8) -> Self {
         Self { name: format!("cp{index}"), index, address: index, family: Family::Ipv4 }
     }
+    /// The same node after [`crate::Bed::readdress`].
+    #[must_use]
+    pub fn readdressed(&self) -> Self {
+        Self { address: self.address + 100, ..self.clone() }
+    }
     /// Its number on the bridge.
     #[must_use]
     pub fn number(&self) -> u8 {

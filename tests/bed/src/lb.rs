@@ -1,11 +1,12 @@
 //! The load balancer in front of the API servers: haproxy in a network namespace of its own.
 
 use std::fs;
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
 use crate::error::{At, Error, Result};
-use crate::layout::{API_PORT, BOOT_API_PORT, Installer, Layout, Options, RUN, write};
+use crate::layout::{API_PORT, BOOT_API_PORT, Installer, Layout, Node, Options, RUN, write};
 
 /// Starts haproxy. It knows the temporary and the permanent API servers, and uses those whose
 /// `/readyz` succeeds.
@@ -48,7 +49,7 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
     // haproxy takes what follows the last colon as the port, also after an IPv6 address.
     let lb = options.family.api().ip();
     Ok(format!(
-        "global\n    maxconn 4000\n    stats socket {RUN}/haproxy.sock mode 600\n\
+        "global\n    maxconn 4000\n    stats socket {RUN}/haproxy.sock mode 600 level admin\n\
          defaults\n    mode tcp\n    log global\n    option dontlognull\n    timeout connect \
          2s\n    \
          timeout client 24h\n    timeout server 24h\n    timeout check 2s\n    option \
@@ -67,12 +68,7 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
 /// # Errors
 /// If haproxy does not answer.
 pub fn ready_servers() -> Result<Vec<String>> {
-    use std::io::{Read, Write};
-    let path = Path::new(RUN).join("haproxy.sock");
-    let mut socket = std::os::unix::net::UnixStream::connect(&path).at(&path)?;
-    socket.write_all(b"show stat\n").at(&path)?;
-    let mut csv = String::new();
-    socket.read_to_string(&mut csv).at(&path)?;
+    let csv = ask("show stat")?;
     let up = csv.lines().filter_map(|line| {
         let fields: Vec<_> = line.split(',').collect();
         let (backend, server, status) = (fields.first()?, fields.get(1)?, fields.get(17)?);
@@ -80,4 +76,23 @@ pub fn ready_servers() -> Result<Vec<String>> {
             .then(|| (*server).to_owned())
     });
     Ok(up.collect())
+}
+
+/// Makes haproxy use a node's API servers at its new address.
+pub(crate) fn follow(options: &Options, node: &Node) -> Result<()> {
+    let temporary = (node.name == options.boot_node).then_some("boot");
+    for server in temporary.into_iter().chain([node.name.as_str()]) {
+        ask(&format!("set server api/{server} addr {}", node.ip()))?;
+    }
+    Ok(())
+}
+
+/// Sends haproxy a command, and returns its response.
+fn ask(command: &str) -> Result<String> {
+    let path = Path::new(RUN).join("haproxy.sock");
+    let mut socket = std::os::unix::net::UnixStream::connect(&path).at(&path)?;
+    socket.write_all(format!("{command}\n").as_bytes()).at(&path)?;
+    let mut response = String::new();
+    socket.read_to_string(&mut response).at(&path)?;
+    Ok(response)
 }

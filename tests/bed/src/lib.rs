@@ -11,6 +11,7 @@ mod bed;
 pub mod binaries;
 pub mod bootkube;
 pub mod cgroup;
+mod changed_nodes;
 pub mod cmd;
 mod config;
 mod error;

@@ -24,10 +24,12 @@ pub fn main(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
             "node-init is the first process of a node: bed start NODE".into(),
         ));
     }
-    rustix::system::sethostname(node.name.as_bytes())
+    let renamed = fs::read_to_string(layout.disk(node, crate::changed_nodes::HOST_NAME));
+    let host_name = renamed.unwrap_or_else(|_| node.name.clone());
+    rustix::system::sethostname(host_name.as_bytes())
         .map_err(|e| Error::State(format!("sethostname: {e}")))?;
     file_system(layout, options, node)?;
-    supervise(&services(options, node))
+    supervise(&services(options, node, &host_name))
 }
 
 /// Mounts the host's root through an overlay whose upper layer is in memory, so that writes outside
@@ -144,14 +146,14 @@ struct Service {
     command: Vec<String>,
 }
 
-fn services(options: &Options, node: &Node) -> Vec<Service> {
+fn services(options: &Options, node: &Node, host_name: &str) -> Vec<Service> {
     let words = |text: String| text.split_whitespace().map(str::to_owned).collect();
     let kubelet = match options.installer {
         Installer::Boot => format!(
             "/usr/local/bin/kubelet --config=/etc/kubernetes/kubelet.yaml \
              --kubeconfig=/etc/kubernetes/kubelet.conf \
              --hostname-override={} --node-ip={} --node-labels=topology.kubernetes.io/zone={}",
-            node.name,
+            host_name,
             node.ips().join(","),
             node.zone()
         ),

@@ -3,4 +3,5 @@
 mod address_change;
 mod corruption;
 mod member_faults;
+mod renamed_node;
 mod slow_members;

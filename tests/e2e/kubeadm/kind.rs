@@ -1,54 +1,61 @@
-//! Plays what kind does when a node's container restarts with another address. kind itself does not
-//! run.
+//! The only node restarts with another address, as with kind or DHCP. kind itself does not run.
 
-use std::process::Command;
-
-use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::faults::{self, Process};
 
 use crate::support::Fixture;
 use crate::support::backups::create_marker;
 use crate::support::kubeadm::LIMIT;
-
-/// The files in which kind replaces the address. None is the operator's.
-const REWRITTEN: [&str; 9] = [
-    "etc/kubernetes/manifests/etcd.yaml",
-    "etc/kubernetes/manifests/kube-apiserver.yaml",
-    "etc/kubernetes/manifests/kube-controller-manager.yaml",
-    "etc/kubernetes/manifests/kube-scheduler.yaml",
-    "etc/kubernetes/controller-manager.conf",
-    "etc/kubernetes/scheduler.conf",
-    "etc/kubernetes/kubelet.conf",
-    "etc/kubernetes/kubeadm.yaml",
-    "var/lib/kubelet/kubeadm-flags.env",
-];
+use crate::support::objects::{NAMESPACE, kubectl};
+use crate::support::on_node::doctor;
+use crate::support::runbook::Runbook;
 
 #[test]
 #[ignore = "needs a test bed"]
 fn a_node_comes_back_with_another_address() {
-    let fixture = Fixture::adopted(1);
-    let node = &fixture.bed.options().all()[0];
+    let mut fixture = Fixture::adopted(1);
+    let old = fixture.bed.options().node("cp1").unwrap();
     create_marker(&fixture, "before");
 
-    fixture.bed.power_cut(std::slice::from_ref(node)).unwrap();
-    let address = Node { address: node.address + 100, ..node.clone() }.ip();
-    let mut sed = Command::new("sed");
-    sed.args(["-i", &format!(r"s/\b{}\b/{address}/g", node.ip())]);
-    sed.args(REWRITTEN.map(|file| fixture.bed.layout.disk(node, file)));
-    assert!(sed.status().unwrap().success());
-    // kind renews the API server's certificate, and none of etcd's.
-    for file in ["apiserver.crt", "apiserver.key"] {
-        let pki = fixture.bed.layout.disk(node, "etc/kubernetes/pki");
-        std::fs::remove_file(pki.join(file)).unwrap();
-    }
-    let moved = fixture.bed.readdress(node).unwrap();
-    assert_eq!(moved.ip(), address);
-    let config = "--config=/etc/kubernetes/kubeadm.yaml";
-    fixture.run_kubeadm(&moved, &["init", "phase", "certs", "apiserver", config]);
+    // kind rewrites etcd.yaml, and renews none of etcd's certificates.
+    fixture.bed.power_cut(std::slice::from_ref(&old)).unwrap();
+    let manifest = "etc/kubernetes/manifests/etcd.yaml";
+    fixture.bed.replace_word(&old, manifest, &old.ip(), &old.readdressed().ip()).unwrap();
+    let moved = fixture.restart_with_another_address(&old);
+    fixture.assert_has_marker("before");
+    fixture.until_status(3, &["AddressChanged", &moved.url(2380)]);
+    let (_, report) = doctor(&moved, &fixture, &[]);
+    assert!(report.contains("addresses-changed.md") && !report.contains("handles"), "{report}");
 
-    let server = format!("--server=https://{address}:6443");
-    fixture.until("the API serves the same data", LIMIT, || {
-        fixture.bed.kubectl(&[&server, "get", "configmap", "before", "-n", "kube-system"]).is_ok()
-    });
-    assert!(fixture.has_stand_in(&moved));
-    fixture.bed.kubectl(&[&server, "create", "configmap", "after"]).unwrap();
+    fixture.until_backup_goes_on(&moved, "after");
+    fixture.plugin(&["backup"], 0, &[]);
+    kubectl(&fixture, &["delete", "configmap/after", "-n", NAMESPACE]);
+    fixture.plugin(&["undelete", "configmap/after", "-n", NAMESPACE, "--yes"], 0, &[]);
+
+    // The kubelet would restart an API server whose relay does not accept kubeadm's etcd.
+    let api_server = faults::find(&moved, Process::KubeApiserver).unwrap();
+    fixture.release(&[]);
+    assert_eq!(faults::find(&moved, Process::KubeApiserver).unwrap(), api_server);
+    fixture.assert_left_to_kubeadm(&moved);
+    fixture.assert_has_marker("after");
+}
+
+#[test]
+#[ignore = "needs a test bed"]
+fn the_runbook_moves_the_only_member_to_its_nodes_new_address() {
+    let mut fixture = Fixture::adopted(1);
+    let old = fixture.bed.options().node("cp1").unwrap();
+    let moved = fixture.restart_with_another_address(&old);
+    fixture.until_status(3, &["AddressChanged", "addresses-changed.md"]);
+    fixture.until_backup_goes_on(&moved, "on-loopback");
+
+    let runbook = Runbook::page(&fixture, "addresses-changed.md").section("One adopted member");
+    let config = "/etc/kubernetes/kubeadm.yaml";
+    runbook
+        .run_all(&moved, &[("OLD", &old.ip()), ("NEW", &moved.ip()), ("CONFIG", config)])
+        .unwrap();
+    fixture.until_listed_at(&moved);
+    fixture.until_adopted(1, LIMIT);
+    fixture.until_status(0, &[]);
+    fixture.assert_has_marker("on-loopback");
+    fixture.until_backup_goes_on(&moved, "moved");
 }

@@ -62,20 +62,23 @@ pub fn assert_has_backup(fixture: &Fixture) {
 #[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
 pub fn until_nodes_record(fixture: &Fixture, copies: usize) -> Vec<Node> {
     let (current, mut nodes) = (space::revision(fixture), Vec::new());
-    let has_it = |node: &Node| {
-        let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
-        let catalog = block_on(async { Catalog::of(&Store::directory(&dir)?).await });
-        let Ok(catalog) = catalog else { return false };
-        catalog.windows().pop().is_some_and(|newest| {
-            let moment = Moment::Revision(current.max(newest.first));
-            catalog.chains(moment, &TimeZone::UTC).is_ok_and(|it| !it.is_empty())
-        })
-    };
+    let has_it = |node: &Node| has_recorded(fixture, node, current);
     fixture.until(&format!("{copies} nodes have recorded the present"), LIMIT, || {
         nodes = fixture.bed.options().all().into_iter().filter(has_it).collect();
         nodes.len() >= copies
     });
     nodes
+}
+
+/// Whether a node's files can restore this revision or a later one from the default backup.
+pub(super) fn has_recorded(fixture: &Fixture, node: &Node, revision: i64) -> bool {
+    let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
+    let catalog = block_on(async { Catalog::of(&Store::directory(&dir)?).await });
+    let Ok(catalog) = catalog else { return false };
+    catalog.windows().pop().is_some_and(|newest| {
+        let moment = Moment::Revision(revision.max(newest.first));
+        catalog.chains(moment, &TimeZone::UTC).is_ok_and(|chains| !chains.is_empty())
+    })
 }
 
 /// The backup from before the last restore that the runbook finds on a node.

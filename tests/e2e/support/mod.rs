@@ -2,6 +2,7 @@
 //! grouped by subject in the private modules.
 
 pub mod backups;
+mod changed_nodes;
 mod clients;
 mod cluster;
 mod fixture;

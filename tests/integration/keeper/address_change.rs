@@ -7,6 +7,9 @@ use etcd_operator_types::KeeperPhase;
 
 use super::common::{Bed, Node, copy_dir, wait_for};
 
+/// An address of TEST-NET-3, which this machine does not have. The keeper only tries to bind it.
+const GONE: &str = "203.0.113.1";
+
 fn voter(bed: &Bed, name: &str) -> Node {
     bed.voter_with_watermark(name, &["127.0.0.1", "127.0.0.2"])
 }
@@ -98,4 +101,32 @@ fn a_stopped_member_starts_at_the_new_address_and_its_old_mark_still_applies() {
     assert_moved(&bed, &node, &id);
     let new = node.order.etcd.peer_url.clone();
     node.wait_state("a mark at the new URL", |s| s.watermark_peer_url.as_ref() == Some(&new));
+}
+
+/// Gives the order another IP, and requests no restart.
+fn replace_ip(node: &mut Node, old: &str, new: &str) {
+    node.change_order(|order| {
+        order.etcd.peer_url = order.etcd.peer_url.replace(old, new);
+        order.etcd.client_url = order.etcd.client_url.replace(old, new);
+    });
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_sole_voter_serves_on_loopback_until_the_node_has_its_address() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    let loopback = node.client();
+    bed.etcdctl(&loopback, &["put", "before", "the restart"]);
+    node.power_off();
+    replace_ip(&mut node, "127.0.0.1", GONE);
+    node.start_keeper();
+    node.wait_ready();
+    assert_eq!(bed.etcdctl(&loopback, &["get", "before"])["count"], 1);
+
+    replace_ip(&mut node, GONE, "127.0.0.2");
+    node.wait_state("its etcd at the new address", |state| {
+        state.runs_with.as_ref() == Some(&node.order.etcd)
+    });
+    node.wait_ready();
 }
