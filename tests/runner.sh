@@ -139,7 +139,7 @@ install_for() {
     needs kubernetes_1_37 tests/tools.sh kubernetes 1.37
     needs rollout::from_release tests/tools.sh release
     needs 'kubeadm::from_release::.*0_3_0' tests/tools.sh release 50cd836
-    needs from_0_4_0 tests/tools.sh release 6742636
+    needs _0_4_0 tests/tools.sh release 6742636
     selected=$(sed '/0_[34]_0/d' <<< "$selected") needs kubeadm::from_release tests/tools.sh release 4129e36
     needs '::e2e inputs::' tests/tools.sh prometheus
     for name in kind kind-host kind-node; do needs '::e2e kind::' tests/tools.sh "$name"; done
