@@ -69,8 +69,8 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
     let log = last_run(log);
     let is_removed =
         has_quorum && local.owner.is_some() && own.is_none() || log.contains("permanently removed");
-    let is_gone =
-        local.data == Some(DataDir::Empty) && own.is_some_and(|it| !it.listed.name.is_empty());
+    let has_no_data = local.data == Some(DataDir::Empty) || is_failed_first_start(local);
+    let is_gone = has_no_data && own.is_some_and(|it| !it.listed.name.is_empty());
     let data = match () {
         () if is_removed => Some(Fault::Removed),
         () if is_gone => Some(Fault::DataGone),
@@ -194,11 +194,23 @@ fn no_access(machine: &Machine, local: &Local) -> Option<Fault> {
     Some(Fault::NoAccess { path: file.shown, user: user.clone() })
 }
 
+/// etcd creates an empty database before it checks its initial cluster, and the WAL only afterwards.
+fn is_failed_first_start(local: &Local) -> bool {
+    let is_unwritten = |mut database: Db| {
+        matches!(database.revision(), Ok(0)) && matches!(database.applied_index(), Ok(0))
+    };
+    local.data == Some(DataDir::Damaged(Damage::DbWithoutWal))
+        && local.owner.is_none()
+        && local.stored_members.is_empty()
+        && Db::open(&local.program.database()).is_ok_and(is_unwritten)
+}
+
 fn damaged_data(local: &Local) -> Option<String> {
     let (dir, wal_dir) = (local.program.data_dir().path, local.program.wal_dir());
     match &local.data {
         // The log may be elsewhere.
         Some(DataDir::Damaged(Damage::DbWithoutWal)) if wal::owner(&wal_dir).is_ok() => {}
+        Some(DataDir::Damaged(_)) if is_failed_first_start(local) => return None,
         Some(DataDir::Damaged(damage)) => return Some(format!("it has {damage}")),
         Some(DataDir::Intact(_)) => {}
         Some(DataDir::Empty) | None => return None,

@@ -145,6 +145,9 @@ fn remedy(error: &str) -> &'static str {
         text if text.contains("error unmarshaling json") => {
             "correct that value in etcd's configuration file; several URLs are one string with commas"
         }
+        text if text.contains("couldn't find local name") => {
+            "give this member the same name in --name and in --initial-cluster"
+        }
         it if it.contains("flag") => "correct that flag; each minor version of etcd removes some",
         _ => "this command knows no remedy for that; keep the data directory as it is",
     }

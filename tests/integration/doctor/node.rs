@@ -77,6 +77,27 @@ fn an_etcd_that_does_not_start_is_explained_from_its_files_and_its_log() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_failed_first_start_is_no_damage_but_a_lost_wal_is() {
+    let mut cluster = Cluster::new(1, "http", &[]);
+    let member = &mut cluster.members[0];
+    member.flags.push("--name=another".into());
+    crash(member);
+    let report = member.doctor(&[]);
+    report.has(&["NotRunning"]).says(&["couldn't find local name", "the same name in --name"]);
+    assert_eq!(report.outcome("Files"), "NotChecked");
+
+    member.flags.pop();
+    static_pod(member, "etcd", &member.flags);
+    member.start();
+    member.etcdctl(&["put", "key", "value"]);
+    member.etcdctl(&["defrag"]);
+    member.stop();
+    fs::remove_dir_all(member.root.join("data/member/wal")).unwrap();
+    member.doctor(&[]).has(&["NotRunning"]).says(&["is damaged"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
     let mut cluster = Cluster::start(3, &[]);
     let id = format!("{:x}", cluster.members[2].id());
