@@ -6,6 +6,7 @@
 //! `repair` takes the steps of `--fix`, and `salvage` brings back the only member of kubeadm.
 
 mod access;
+mod api_server;
 mod cluster;
 mod config;
 mod containers;

@@ -20,7 +20,7 @@ use crate::access::as_peer;
 use crate::cluster::Cluster;
 use crate::local::{File, Local, Machine, Runner, STATIC_PODS, children};
 use crate::peers::{self, is_here};
-use crate::{faults, logs};
+use crate::{api_server, faults, logs};
 
 /// The flags that name certificates, each with the name under which kubeadm renews it. A CA has none.
 const OF_ETCD: [(&str, Option<&str>); 4] = [
@@ -58,6 +58,7 @@ pub(crate) async fn examine(
         ..local.map(|local| describe(machine, local, facts)).unwrap_or_default()
     };
     faults::add(machine, facts, &log, &mut node);
+    node.api_server_failure = api_server::failure(machine, &cluster.access, facts, &node).await;
     let retention = local.and_then(|it| it.program.get("auto-compaction-retention"));
     facts.is_compacted_regularly |= retention.is_some_and(|it| it != "0");
     let mut peer_urls = facts.members.iter().flat_map(|it| &it.listed.peer_urls);

@@ -100,6 +100,7 @@ fn check_of(problem: Problem) -> Check {
         Problem::CertificateExpires => Check::Certificates,
         Problem::DiskFull
         | Problem::InvalidConfiguration
+        | Problem::ApiServerCannotConnect
         | Problem::DuplicateManifest
         | Problem::RepairUnfinished => Check::Machine,
         Problem::KnownBug => Check::Version,

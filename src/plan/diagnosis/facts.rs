@@ -295,6 +295,8 @@ pub struct Node {
     pub warning: Option<String>,
     /// The static pods that an unfinished repair has stopped.
     pub stopped_pods: Vec<String>,
+    /// The flag that keeps its API server from an etcd that serves, and the error.
+    pub api_server_failure: Option<(&'static str, String)>,
     /// The peer URL at which that member listens, if it is listed with another.
     pub actual_peer_url: Option<String>,
     /// A CA file that is newer than its etcd, which reads it only at startup.

@@ -57,6 +57,7 @@ pub enum Problem {
     RepairUnfinished,
     QuorumLost,
     Unreachable,
+    ApiServerCannotConnect,
     NoSpace,
     Corrupt,
     MemberDown,

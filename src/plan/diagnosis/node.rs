@@ -24,6 +24,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
                     and run this command after each";
         Finding::new(Problem::CertificateExpires, Warning, evidence, next)
     }));
+    all.extend(node.api_server_failure.iter().map(|(flag, error)| api_server(flag, error)));
     for (copy, original) in &node.copies {
         let evidence =
             format!("{copy} defines the same pod as {original}, and the kubelet may run either");
@@ -32,6 +33,25 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         all.push(Finding::new(Problem::DuplicateManifest, Warning, evidence, next));
     }
     all
+}
+
+fn api_server(flag: &str, error: &str) -> Finding {
+    let evidence = format!(
+        "etcd serves, but this machine's API server cannot connect with its --{flag}: {error}"
+    );
+    let next = match flag {
+        "etcd-servers" => {
+            "set --etcd-servers to URLs at which etcd listens, and which its certificate names; if \
+             that URL is a relay's, see docs/relay.md#check-a-relay"
+        }
+        "etcd-cafile" => "set --etcd-cafile to the CA that has signed etcd's --cert-file",
+        _ => {
+            "set --etcd-certfile and --etcd-keyfile to a client certificate from etcd's \
+             --trusted-ca-file, and restart the API server. With kubeadm, move both files aside, and \
+             run `kubeadm init phase certs apiserver-etcd-client`"
+        }
+    };
+    Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
 }
 
 fn full_disk(facts: &Facts, disk: &Disk) -> Option<Finding> {

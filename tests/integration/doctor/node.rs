@@ -195,3 +195,30 @@ fn the_etcd_of_an_application_is_not_taken_for_that_of_the_api_server() {
     assert_eq!((report.code, &report.json["members"]), (3, &json!([])), "{}", report.text);
     member.doctor(&["--endpoints", &member.url]).has(&[]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_flag_that_keeps_the_api_server_from_etcd_is_named() {
+    let mut cluster = Cluster::new(1, "https", &[]);
+    cluster.start_all();
+    let member = &cluster.members[0];
+    crate::keeper::common::pki::Ca::new().write(&member.root.join("other"), &[]);
+    let report = |servers: &str, ca_dir: &str, client_dir: &str| {
+        let flags = [
+            format!("--etcd-servers={servers}"),
+            format!("--etcd-cafile=/{ca_dir}/ca.crt"),
+            format!("--etcd-certfile=/{client_dir}/client.crt"),
+            format!("--etcd-keyfile=/{client_dir}/client.key"),
+        ];
+        static_pod(member, "kube-apiserver", &flags);
+        member.doctor(&[])
+    };
+    let unused = format!("https://127.0.0.1:{}", crate::keeper::common::port());
+    report(&format!("{unused},{}", member.url), "pki", "pki").has(&[]);
+
+    let problems = ["ApiServerCannotConnect"];
+    report(&unused, "pki", "pki").has(&problems).says(&["its --etcd-servers"]);
+    report(&member.url, "other", "pki").has(&problems).says(&["its --etcd-cafile"]);
+    report(&member.url, "pki", "other").has(&problems).says(&["its --etcd-certfile"]);
+    report(&member.url, "pki", "lost").has(&problems).says(&["/lost/client.crt does not exist"]);
+}

@@ -1,0 +1,83 @@
+//! Calls etcd as this machine's API server does: at its endpoints, with its CA and its certificate.
+
+use std::io;
+use std::time::Duration;
+
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::error::{ErrorKind, EtcdError};
+use etcd_operator_plan::EtcdHealth;
+use etcd_operator_plan::diagnosis::{Facts, Listing, Node};
+use futures::future::join_all;
+
+use crate::access::{Access, as_client, is_rejection};
+use crate::cluster::brief;
+use crate::local::{Machine, Program};
+
+const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
+
+/// The flag that keeps the API server from an etcd that serves, and the error.
+pub(crate) async fn failure(
+    machine: &Machine,
+    access: &Access,
+    facts: &Facts,
+    node: &Node,
+) -> Option<(&'static str, String)> {
+    let is_own_healthy = facts.members.iter().map(|member| &member.listed).any(|listed| {
+        Some(listed.id) == node.member
+            && !listed.is_learner
+            && matches!(listed.health, EtcdHealth::Healthy { .. })
+    });
+    // An etcd that does not serve has a finding of its own, and the API server's flags are not at fault.
+    let serves = facts.listing == Listing::Linearizable && (is_own_healthy || !node.has_etcd);
+    if !serves || !access.is_local || machine.is_in_other_network() {
+        return None;
+    }
+    let server = machine.api_server.as_ref()?;
+    // An API server without etcd soon exits, and its files are then no longer found through `/proc`.
+    if server.process.is_some_and(|id| !machine.path(format!("/proc/{id}/root")).exists()) {
+        let pod = machine.static_pod("kube-apiserver.yaml").ok()??;
+        return dial(&pod, access.timeout).await;
+    }
+    dial(server, access.timeout).await
+}
+
+/// One endpoint that works is enough, because the list may name former and future members.
+async fn dial(server: &Program, timeout: Duration) -> Option<(&'static str, String)> {
+    for flag in TLS_FLAGS {
+        let Some(file) = server.file(flag) else { continue };
+        if let Err(error) = std::fs::File::open(&file.path) {
+            // The API server may be able to read a file that this command cannot.
+            let is_missing = error.kind() == io::ErrorKind::NotFound;
+            return is_missing.then(|| (flag, format!("{} does not exist", file.shown)));
+        }
+    }
+    let has_tls_flag = TLS_FLAGS.into_iter().any(|flag| server.get(flag).is_some());
+    let tls = as_client(server, TLS_FLAGS);
+    let ask = async |url: &String| {
+        let tls = tls.clone().filter(|_| has_tls_flag || url.starts_with("https:"));
+        EtcdClient::like_etcdctl(url, tls).await?.stale_member_list(timeout).await
+    };
+    let urls = server.list("etcd-servers");
+    let mut errors = Vec::new();
+    for result in join_all(urls.iter().map(ask)).await {
+        match result {
+            Err(error) if error.kind() != ErrorKind::Denied => errors.push(error),
+            Ok(_) | Err(_) => return None,
+        }
+    }
+    let error = errors.iter().find(|error| is_rejection(error)).or(errors.first())?;
+    let flag = if tls.is_none() { "etcd-cafile" } else { flag_at_fault(error) };
+    Some((flag, brief(error)))
+}
+
+fn flag_at_fault(error: &EtcdError) -> &'static str {
+    let text = error.to_string();
+    let signs_of_wrong_url = ["not valid for name", "InvalidContentType", "http://"];
+    if signs_of_wrong_url.iter().any(|sign| text.contains(sign)) || !is_rejection(error) {
+        "etcd-servers"
+    } else if text.contains("invalid peer certificate") {
+        "etcd-cafile"
+    } else {
+        "etcd-certfile"
+    }
+}
