@@ -17,7 +17,7 @@ use etcd_operator_tls::expiries;
 use etcd_operator_types::{Timestamp, url};
 
 use crate::access::as_peer;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, brief};
 use crate::local::{File, Local, Machine, Runner, STATIC_PODS, children};
 use crate::peers::{self, is_here};
 use crate::{api_server, faults, logs};
@@ -69,6 +69,9 @@ pub(crate) async fn examine(
         let actual = actual_peer_url(machine, cluster, local, &own.listed.peer_urls).await;
         node.actual_peer_url = actual.filter(|it| is_on_loopback || !url::is_loopback(it));
         node.unloaded_ca = own.started.and_then(|started| unloaded_ca(local, started));
+        if cluster.access.is_local && cluster.client_of(own.listed.id).is_some() {
+            node.client_url_error = client_url_error(cluster, local).await;
+        }
     }
     facts.node = Some(node);
     let dirs = machine.clusters().into_iter().flat_map(|paths| children(&paths.backups()));
@@ -176,6 +179,28 @@ fn add_certificates(machine: &Machine, facts: &mut Facts) -> Vec<String> {
         }
     }
     unread
+}
+
+/// Why clients cannot use a URL that the member advertises at an address of this machine. Any other
+/// address may be translated, and loopback may be that of a container's host.
+async fn client_url_error(cluster: &Cluster, local: &Local) -> Option<String> {
+    for url in local.program.list("advertise-client-urls") {
+        let addresses = peers::resolve(&url).await;
+        let mut ips = addresses.iter().map(|address| address.ip());
+        if !ips.any(|ip| !ip.is_loopback() && !ip.is_unspecified() && has_address(ip)) {
+            continue;
+        }
+        let status = match cluster.access.connect(&url).await {
+            Ok(client) => client.status(cluster.access.timeout).await,
+            Err(error) => Err(error),
+        };
+        let Err(error) = status else { continue };
+        let text = error.to_string();
+        if text.contains("Connection refused") || text.contains("invalid peer certificate") {
+            return Some(brief(&error));
+        }
+    }
+    None
 }
 
 /// The CA file, if its certificate was issued after etcd started. A keeper knows the loaded one.

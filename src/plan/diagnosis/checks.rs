@@ -95,7 +95,7 @@ fn check_of(problem: Problem) -> Check {
         Problem::DataDamaged => Check::Files,
         Problem::NoSpace | Problem::NearQuota | Problem::UnusedPages => Check::Space,
         Problem::SlowDisk => Check::Disks,
-        Problem::WrongPeerUrl | Problem::SlowLink => Check::Network,
+        Problem::WrongPeerUrl | Problem::WrongClientUrl | Problem::SlowLink => Check::Network,
         Problem::ClockSkew => Check::Clocks,
         Problem::CertificateExpires => Check::Certificates,
         Problem::DiskFull

@@ -301,6 +301,8 @@ pub struct Node {
     pub actual_peer_url: Option<String>,
     /// A CA file that is newer than its etcd, which reads it only at startup.
     pub unloaded_ca: Option<String>,
+    /// Why its member, which responds, cannot be used at a client URL that it advertises.
+    pub client_url_error: Option<String>,
     /// The file system of its data.
     pub disk: Option<Disk>,
     /// The static pod manifests that define the same pod as another, each with that other.

@@ -34,6 +34,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         all.extend(slow_disk(member, &listed).or_else(|| stalling_disk(member)));
         all.extend(slow_link(facts, member));
     }
+    all.extend(client_url(facts));
     all.extend([elections(facts), clock_skew(facts), known_bug(facts)].into_iter().flatten());
     all
 }
@@ -129,6 +130,21 @@ fn peer_url(facts: &Facts, member: &Member) -> Option<Finding> {
         format!("{} responds to clients, but not at its peer URL {urls}: {why}", listed.name);
     let next = "run this command on its machine; if the URL is right, check the firewall";
     Some(Finding::new(Problem::WrongPeerUrl, Warning, evidence, next))
+}
+
+fn client_url(facts: &Facts) -> Option<Finding> {
+    let error = facts.node.as_ref()?.client_url_error.as_ref()?;
+    let name = &facts.own()?.listed.name;
+    let evidence = format!("{name} responds, but not at its advertised client URL {error}");
+    let next = if facts.is_managed {
+        super::AFTER_ADDRESS_CHANGE
+    } else if error.contains("certificate") {
+        "issue etcd's server and peer certificates for that address; for kubeadm, see step 1 of \
+         docs/runbooks/addresses-changed.md#one-adopted-member"
+    } else {
+        "add that URL to --listen-client-urls, or correct --advertise-client-urls, and restart etcd"
+    };
+    Some(Finding::new(Problem::WrongClientUrl, Warning, evidence, next))
 }
 
 /// A member that is configured with `url`, and listed with another.

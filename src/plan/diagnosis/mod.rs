@@ -63,6 +63,7 @@ pub enum Problem {
     MemberDown,
     MemberNeverStarted,
     WrongPeerUrl,
+    WrongClientUrl,
     MemberLags,
     NearQuota,
     UnusedPages,

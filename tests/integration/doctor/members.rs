@@ -5,7 +5,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use super::harness::{Cluster, doctor};
+use super::harness::{Cluster, Network, doctor};
 use crate::keeper::common::{port, wait_for};
 
 #[test]
@@ -177,4 +177,29 @@ fn a_distant_member_and_its_wrong_clock_are_found() {
         .doctor(&[])
         .has(&["SlowLink", "ClockSkew"])
         .says(&["a round trip to m1", "the clock of m1"]);
+}
+
+#[test]
+#[ignore = "needs etcd and root"]
+fn an_advertised_client_url_needs_a_listener_and_a_certificate() {
+    let network = Network::new();
+    let mut cluster = Cluster::new(1, "https", &[]);
+    let member = &mut cluster.members[0];
+    member.shell(&format!("{} ip address add 192.0.2.1/32 dev lo", network.prefix.join(" ")));
+    member.prefix.clone_from(&network.prefix);
+    let advertised = member.url.replace("127.0.0.1", "192.0.2.1");
+    member.flags.push(format!("--advertise-client-urls={advertised}"));
+    member.start();
+    member.etcdctl(&["get", "any"]);
+    member.doctor(&[]).has(&["WrongClientUrl"]).says(&[&advertised, "--listen-client-urls"]);
+
+    member.stop();
+    member.flags.push(format!("--listen-client-urls={},{advertised}", member.url));
+    member.start();
+    member.etcdctl(&["get", "any"]);
+    member.doctor(&[]).has(&["WrongClientUrl"]).says(&["certificates for that address"]);
+
+    let addresses = ["127.0.0.1".parse().unwrap(), "192.0.2.1".parse().unwrap()];
+    cluster.ca.write(&member.root.join("pki"), &addresses);
+    member.doctor(&[]).has(&[]);
 }
