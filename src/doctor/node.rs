@@ -1,6 +1,7 @@
 //! Observes the machine of a member: its certificates, its disk, its manifests and its database.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::path::Path;
 
 use etcd_operator_agent::host::{clients_of_port, copies};
@@ -66,6 +67,7 @@ pub(crate) async fn examine(
     let own = facts.members.iter_mut().find(|it| Some(it.listed.id) == node.member);
     if let Some((local, own)) = local.zip(own) {
         own.elections_per_hour = own.elections_per_hour.max(logs::elections(&log, facts.now));
+        node.moved_to = moved_to(local, &own.listed.peer_urls);
         let actual = actual_peer_url(machine, cluster, local, &own.listed.peer_urls).await;
         node.actual_peer_url = actual.filter(|it| is_on_loopback || !url::is_loopback(it));
         node.unloaded_ca = own.started.and_then(|started| unloaded_ca(local, started));
@@ -233,6 +235,20 @@ fn manifest_copies(machine: &Machine) -> Vec<(String, String)> {
         );
     }
     all
+}
+
+/// The advertised peer URL, if the member listens at its IP and at none that it is listed with. A
+/// response at a listed URL proves nothing, because another member may have that address now.
+fn moved_to(local: &Local, listed: &[String]) -> Option<String> {
+    let ip_of = |url: &String| url::address(url).map(|address| address.ip());
+    let listeners = Vec::from_iter(local.program.list("listen-peer-urls").iter().filter_map(ip_of));
+    let has_wildcard = listeners.iter().any(IpAddr::is_unspecified);
+    let listens_at = |ip: IpAddr| has_address(ip) && (has_wildcard || listeners.contains(&ip));
+    let advertised = local.program.list("initial-advertise-peer-urls").into_iter().next()?;
+    let new = ip_of(&advertised)?;
+    let is_left = |old: IpAddr| !listens_at(old) && old.is_loopback() == new.is_loopback();
+    let has_left_all = listed.iter().all(|url| ip_of(url).is_some_and(is_left));
+    (has_left_all && listens_at(new)).then_some(advertised)
 }
 
 /// The advertised peer URL, if the member responds there and not at one that it is listed with.

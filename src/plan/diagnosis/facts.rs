@@ -299,6 +299,8 @@ pub struct Node {
     pub api_server_failure: Option<(&'static str, String)>,
     /// The peer URL at which that member listens, if it is listed with another.
     pub actual_peer_url: Option<String>,
+    /// The peer URL that its member is configured with, if it has left the IP that it is listed with.
+    pub moved_to: Option<String>,
     /// A CA file that is newer than its etcd, which reads it only at startup.
     pub unloaded_ca: Option<String>,
     /// Why its member, which responds, cannot be used at a client URL that it advertises.

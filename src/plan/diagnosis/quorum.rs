@@ -70,8 +70,31 @@ fn way_back(facts: &Facts, voters: &[&Member]) -> Option<String> {
 
 /// What is wrong with each voter as this machine sees it, and what cures that.
 pub(super) fn troubles(facts: &Facts) -> Vec<(String, String)> {
+    // Changed addresses look like wrong certificates or a firewall, whose cures do not help.
+    if let Some(trouble) = changed_address(facts) {
+        return vec![trouble];
+    }
     let voters = facts.members.iter().filter(|it| !it.listed.is_learner);
     voters.filter_map(|member| trouble(facts, member)).collect()
+}
+
+fn changed_address(facts: &Facts) -> Option<(String, String)> {
+    let node = facts.node.as_ref()?;
+    // With a quorum, the finding WrongPeerUrl corrects the list instead.
+    if facts.listing == Listing::Linearizable && node.actual_peer_url.is_some() {
+        return None;
+    }
+    let new = node.moved_to.as_ref()?;
+    let own = &facts.own()?.listed;
+    let old = own.peer_urls.join(",");
+    let what =
+        format!("etcd lists {} at {old}, and its configuration says {new}", facts.name(own.id));
+    let cure = format!(
+        "give this machine its old address back, with etcd's configuration and certificates for \
+         {old}, and run this command on the other machines too; see \
+         docs/runbooks/addresses-changed.md#several-members"
+    );
+    Some((what, cure))
 }
 
 fn trouble(facts: &Facts, member: &Member) -> Option<(String, String)> {

@@ -146,3 +146,35 @@ fn the_etcd_of_debian_lists_its_members_without_a_quorum() {
         .has(&["QuorumLost"])
         .says(&["start etcd on m1", "start etcd on m2"]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn members_that_have_swapped_addresses_are_told_to_take_the_old_ones() {
+    let mut cluster = Cluster::new(2, "http", &[]);
+    let first = cluster.members[0].peer.clone();
+    let second = cluster.members[1].peer.replace("127.0.0.1", "127.0.0.2");
+    let configure = |cluster: &mut Cluster, peers: [&String; 2]| {
+        for (member, peer) in cluster.members.iter_mut().zip(peers) {
+            member.stop();
+            member.flags.extend([
+                format!("--initial-cluster=m0={first},m1={second}"),
+                format!("--listen-peer-urls={peer}"),
+                format!("--initial-advertise-peer-urls={peer}"),
+            ]);
+        }
+    };
+    configure(&mut cluster, [&first, &second]);
+    cluster.start_all();
+    until_listening(&cluster);
+
+    configure(&mut cluster, [&second, &first]);
+    cluster.members.iter_mut().for_each(|member| member.start());
+    until_listening(&cluster);
+    let report = cluster.members[0].doctor(&[]);
+    report.has(&["QuorumLost"]).says(&[&format!("lists m0 at {first}"), "old address back"]);
+    assert!(!report.text.contains("firewall"), "{}", report.text);
+
+    configure(&mut cluster, [&first, &second]);
+    cluster.start_all();
+    cluster.members[0].doctor(&[]).has(&[]);
+}
