@@ -2,6 +2,7 @@
 
 use etcd_operator_client::retry::lacks_permission;
 
+use crate::links::ADDRESSES_CHANGED;
 use crate::output::root_cause;
 
 /// The API server's own message, or the innermost cause of a failed connection.
@@ -21,8 +22,19 @@ pub fn describe(error: &kube::Error) -> String {
             status.message
         ),
         kube::Error::Api(status) => status.message.clone(),
+        error if is_name_mismatch(error) => format!(
+            "{}. Use one of the certificate's names in the kubeconfig, as its server or its \
+             tls-server-name, or issue the API server's certificate for this address; see \
+             {ADDRESSES_CHANGED}",
+            root_cause(error)
+        ),
         other => root_cause(other),
     }
+}
+
+/// Whether the API server's certificate lacks the name or the address at which it was called.
+pub fn is_name_mismatch(error: &kube::Error) -> bool {
+    !matches!(error, kube::Error::Api(_)) && root_cause(error).contains("not valid for name")
 }
 
 /// Whether etcd has refused the write. A dry run does not reach etcd, and so passes.
@@ -48,4 +60,18 @@ pub fn is_of_admission(error: &kube::Error) -> bool {
 /// The API server has no codes or reasons that tell these causes apart.
 fn says(error: &kube::Error, text: &str) -> bool {
     matches!(error, kube::Error::Api(status) if status.message.contains(text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_for_another_address_has_a_next_step() {
+        let described = |cause: &str| describe(&kube::Error::Service(cause.into()));
+        let mismatch = "invalid peer certificate: certificate not valid for name \"192.0.2.2\"";
+        assert!(described(mismatch).starts_with(mismatch));
+        assert!(described(mismatch).ends_with(ADDRESSES_CHANGED));
+        assert_eq!(described("Connection refused"), "Connection refused");
+    }
 }

@@ -20,6 +20,8 @@ pub(crate) enum KubectlError {
          {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
     )]
     Unreachable { url: String, why: String, namespace: String, cluster: String },
+    #[error("the Kubernetes API at {url} is unreachable: {why}")]
+    NameMismatch { url: String, why: String },
     #[error(
         "{0}\nTry again, and check the load on the control-plane nodes. If no request succeeds, \
          see \"When there is no API\" in {RUNBOOKS}"

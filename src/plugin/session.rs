@@ -7,6 +7,7 @@ use clap::Args;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_client::retry::{is_slow, lacks_permission};
 use etcd_operator_client::{ApiServers, list};
+use etcd_operator_command::api_error;
 use etcd_operator_command::output::{errln, root_cause};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use k8s_openapi::NamespaceResourceScope;
@@ -137,6 +138,9 @@ impl Session {
                 _ => KubectlError::Rejected(status.message),
             },
             kube::Error::SerdeError(source) => KubectlError::Unparsable { url, source },
+            other if api_error::is_name_mismatch(&other) => {
+                KubectlError::NameMismatch { url, why: api_error::describe(&other) }
+            }
             other => KubectlError::Unreachable {
                 url,
                 why: root_cause(&other),
