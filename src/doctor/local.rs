@@ -30,6 +30,11 @@ pub(crate) const CONTROL_PLANE: [&str; 4] =
 const RKE2_PODS: &str = "/var/lib/rancher/rke2/agent/pod-manifests";
 /// kubespray may run a second etcd for Events.
 const UNITS: [&str; 2] = ["etcd", "etcd-events"];
+/// The units of k3s and RKE2, each with the configuration file that it writes for etcd.
+const RANCHER_UNITS: [(&str, &str); 2] = [
+    ("k3s", "/var/lib/rancher/k3s/server/db/etcd/config"),
+    ("rke2-server", "/var/lib/rancher/rke2/server/db/etcd/config"),
+];
 
 /// The machine on which the command runs.
 pub(crate) struct Machine {
@@ -185,7 +190,10 @@ impl Machine {
         let keeper = adopted.map(|paths| Runner::Keeper(paths.dir.clone()));
         all.extend(kubeadms.zip(keeper.or(of_manifest.map(Runner::Kubelet))));
         all.extend(ours.iter().filter_map(|paths| machine.ordered(paths)));
-        all.extend(units.into_iter().filter(|(unit, _)| is_used(unit)));
+        let of_rancher = RANCHER_UNITS
+            .into_iter()
+            .filter_map(|(unit, file)| Some((machine.configured_by(file)?, Runner::Unit(unit))));
+        all.extend(units.into_iter().chain(of_rancher).filter(|(unit, _)| is_used(unit)));
         let port = port.unwrap_or(CLIENT_PORT);
         let best = all.into_iter().min_by_key(|(it, _)| (!it.listens_on(port), !it.is_running));
         machine.etcd = best.map(|(program, runner)| {
@@ -328,6 +336,13 @@ impl Machine {
             self.program(seen.order().display().to_string(), arguments),
             Runner::Keeper(paths.dir.clone()),
         ))
+    }
+
+    /// The etcd that a configuration file describes, if that exists.
+    fn configured_by(&self, file: &str) -> Option<Program> {
+        let flag = format!("--config-file={file}");
+        let program = self.program(file.to_owned(), Arguments::new([flag.as_str()]));
+        self.path(file).exists().then(|| program.with_config())
     }
 
     fn unit(&self, name: &str) -> Option<Program> {

@@ -177,6 +177,10 @@ fn unexplained(facts: &Facts, node: &Node) -> (String, String) {
             (no_error.into(), format!("run `systemctl status {unit}`, and {}", start(node)))
         }
         Starter::Other => ("no error was found in its files".into(), start(node)),
+        Starter::Kubelet(manifest) if !node.has_kubelet && manifest.contains("/rancher/rke2/") => (
+            "RKE2's kubelet does not run".into(),
+            "run `systemctl status rke2-server`, and run `systemctl start rke2-server`".into(),
+        ),
         _ if !node.has_kubelet => (
             "the kubelet does not run".into(),
             "start the kubelet's service, or read why it fails with `systemctl status`".into(),

@@ -173,3 +173,17 @@ fn a_database_that_root_owns_is_named_from_the_log_and_from_the_pod() {
     member.write(manifest, &pod.to_string());
     member.doctor(&[]).has(&["NotRunning"]).says(&[&format!("chown -R {NOBODY} /data")]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_stopped_k3s_or_rke2_is_found_and_its_unit_is_named() {
+    let mut cluster = Cluster::start(1, &[]);
+    let member = &mut cluster.members[0];
+    member.stop();
+    let config = format!("data-dir: /data\nlisten-client-urls: {}\n", member.url);
+    for (name, unit) in [("k3s", "k3s"), ("rke2", "rke2-server")] {
+        let file = member.write(&format!("var/lib/rancher/{name}/server/db/etcd/config"), &config);
+        member.doctor(&[]).has(&["NotRunning"]).says(&[&format!("`systemctl start {unit}`")]);
+        fs::remove_file(file).unwrap();
+    }
+}
