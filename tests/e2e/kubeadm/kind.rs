@@ -26,13 +26,14 @@ fn a_node_comes_back_with_another_address() {
     let (_, report) = doctor(&moved, &fixture, &[]);
     assert!(report.contains("addresses-changed.md") && !report.contains("handles"), "{report}");
 
+    // This comes before `undelete`, which starts a second API server.
+    let api_server = faults::find(&moved, Process::KubeApiserver).unwrap();
     fixture.until_backup_goes_on(&moved, "after");
     fixture.plugin(&["backup"], 0, &[]);
     kubectl(&fixture, &["delete", "configmap/after", "-n", NAMESPACE]);
     fixture.plugin(&["undelete", "configmap/after", "-n", NAMESPACE, "--yes"], 0, &[]);
 
     // The kubelet would restart an API server whose relay does not accept kubeadm's etcd.
-    let api_server = faults::find(&moved, Process::KubeApiserver).unwrap();
     fixture.release(&[]);
     assert_eq!(faults::find(&moved, Process::KubeApiserver).unwrap(), api_server);
     fixture.assert_left_to_kubeadm(&moved);
