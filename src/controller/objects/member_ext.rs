@@ -89,6 +89,13 @@ pub(crate) trait MemberExt {
         self.object().status.as_ref().is_some_and(|status| status.observed_generation.is_some())
     }
 
+    /// The reason and the message of a keeper that runs no etcd.
+    fn why_stopped(&self) -> Option<String> {
+        let keeper = self.keeper()?;
+        let is_stopped = keeper.phase() != Some(KeeperPhase::Running) && !keeper.reason.is_empty();
+        is_stopped.then(|| format!("{}: {}", keeper.reason, keeper.message))
+    }
+
     /// Whether its agent reports that the node lacks the address in its order.
     fn is_address_gone(&self) -> bool {
         self.object().status.as_ref().is_some_and(|status| status.address_gone)

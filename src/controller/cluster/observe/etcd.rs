@@ -159,9 +159,20 @@ pub(super) fn members(view: &View, health: &Health) -> Etcd {
             (error.to_string(), Unreachable::Distrust { endpoint: endpoint.to_owned(), secret })
         }
         (None, Some(_)) => (error.to_string(), Unreachable::Boot),
-        (None, None) => (error.to_string(), Unreachable::Members),
+        (None, None) => (with_keepers_reports(view, error), Unreachable::Members),
     };
     Etcd::Unknown { why, cause }
+}
+
+/// The error, followed by the reports of the keepers that run no etcd. These name its cause.
+fn with_keepers_reports(view: &View, error: &ReadError) -> String {
+    let mut parts = vec![error.to_string()];
+    for member in view.seats() {
+        if let Some(report) = member.why_stopped() {
+            parts.push(format!("the keeper on {} reports {report}", member.spec.node_name));
+        }
+    }
+    parts.join("; ")
 }
 
 fn listed(member: &Listed, health: &Health, slow: &[MemberId]) -> ListedMember {

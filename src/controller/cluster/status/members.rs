@@ -3,7 +3,6 @@
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::{MemberRole, MemberState, Members};
 use etcd_operator_plan::Observed;
-use etcd_operator_types::KeeperPhase;
 
 use super::kubeadm;
 use crate::cluster::view::View;
@@ -80,13 +79,9 @@ fn state(view: &View, observed: &Observed, member: &Listed) -> MemberState {
 }
 
 fn why_unhealthy(view: &View, node: &str, member: &Listed) -> String {
-    let keeper = view.member_of(node).and_then(|member| member.keeper());
-    let stopped = keeper
-        .filter(|keeper| keeper.phase() != Some(KeeperPhase::Running) && !keeper.reason.is_empty());
+    let stopped = view.member_of(node).and_then(|member| member.why_stopped());
     match (&member.status, stopped) {
-        (None, Some(keeper)) => {
-            format!("does not respond; its keeper reports {}: {}", keeper.reason, keeper.message)
-        }
+        (None, Some(report)) => format!("does not respond; its keeper reports {report}"),
         (None, None) => "does not respond".into(),
         (Some(status), _) if status.is_healthy() => String::new(),
         (Some(status), _) if status.leader.is_none() => "has no leader".into(),
