@@ -132,7 +132,9 @@ fn undelete_names_the_bindings_that_it_needs(fixture: &Fixture, node: &Node) {
     let super_admin = fixture.bed.layout.disk(node, "etc/kubernetes/super-admin.conf");
     let super_admin = super_admin.to_str().unwrap();
     let as_super_admin = format!("--kubeconfig={super_admin}");
-    run(fixture, &format!("{as_super_admin} delete clusterrolebindings --all"));
+    // The load balancer's anonymous health check needs this one binding.
+    let all_others = "--field-selector=metadata.name!=system:public-info-viewer";
+    run(fixture, &format!("{as_super_admin} delete clusterrolebindings {all_others}"));
     let follow = |advice: &str| {
         let command = advice.lines().find_map(|line| line.strip_prefix("  kubectl ")).unwrap();
         let command = command.replace("/etc/kubernetes/super-admin.conf", super_admin);
