@@ -259,7 +259,7 @@ fn a_node_that_was_deleted_is_gone_too() {
     // But not while its member answers.
     member(&mut o, 3).health = follower();
     o.seats[2].down_since = None;
-    assert_eq!(plan(&o), Plan::Done);
+    holds(&o, HoldReason::MemberUnmanaged, "its Node cp3 is gone");
 }
 
 #[test]

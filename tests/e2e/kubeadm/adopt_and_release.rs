@@ -94,6 +94,9 @@ fn assert_nothing_alarms(fixture: &Fixture) {
     fixture.plugin(&["backup"], 0, &["Verified"]);
     assert!(!fixture.plugin(&["backups"], 0, &[]).contains("too full"));
     fixture.plugin(&["status"], 0, &[": Healthy\n"]);
+    // `release` would keep a user's EtcdBackup, and its CRD.
+    let manual = "--field-selector=metadata.name!=default";
+    fixture.bed.kubectl(&["delete", "etcdbackups", "-n", "kube-system", manual]).unwrap();
 }
 
 /// That includes the backup from before the takeover, and holds after an `adopt` without the flag.
