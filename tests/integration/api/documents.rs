@@ -26,6 +26,8 @@ fn the_manifests_in_the_documents_pass_a_strict_dry_run() {
         &["wait", "--for=condition=Established", &timeout_flag("timeout"), "crd", "--all"],
         None,
     );
+    // A pod needs this account, and no controller manager runs that would create it.
+    api.ok(&["create", "serviceaccount", "default", "-n", "kube-system"], None);
     let (mut checked, mut rejected) = (0, Vec::new());
     for block in markdown::blocks().iter().filter(|block| block.language == "yaml") {
         for object in objects(block) {
