@@ -70,7 +70,7 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
     let is_removed =
         has_quorum && local.owner.is_some() && own.is_none() || log.contains("permanently removed");
     let has_no_data = local.data == Some(DataDir::Empty) || is_failed_first_start(local);
-    let is_gone = has_no_data && own.is_some_and(|it| !it.listed.name.is_empty());
+    let is_gone = has_no_data && own.is_some_and(|member| !member.listed.name.is_empty());
     let data = match () {
         () if is_removed => Some(Fault::Removed),
         () if is_gone => Some(Fault::DataGone),
@@ -151,7 +151,7 @@ fn unusable_configuration(etcd: &Program, path: &str, error: &ConfigError) -> Op
         ConfigError::Invalid(error) => {
             Some(Fault::InvalidConfiguration { path, error: error.clone() })
         }
-        // The file of a running etcd may be written anew at each start.
+        // The file of a running etcd may be rewritten at each start.
         ConfigError::Unreadable(error) => {
             let is_missing = error.kind() == std::io::ErrorKind::NotFound && !etcd.is_running;
             is_missing.then_some(Fault::MissingFile { path, flag: "config-file" })

@@ -244,7 +244,7 @@ impl Machine {
                 && network(&it.dir) == of_node
                 && (name != "etcd" || Program::of(it).listens_on(self.client_port()))
         };
-        self.processes().own.into_iter().filter(is_meant).map(|it| it.dir).collect()
+        self.processes().own.into_iter().filter(is_meant).map(|process| process.dir).collect()
     }
 
     fn client_port(&self) -> u16 {
