@@ -6,7 +6,6 @@ use std::ops::ControlFlow::{self, Continue};
 use std::path::PathBuf;
 
 use etcd_operator_node::contract::{EtcdSettings, Order, Paths};
-use etcd_operator_node::host::has_address;
 use etcd_operator_node::render::{self, PeerUrlDiffers, Start};
 use etcd_operator_types::{EtcdVersion, url};
 
@@ -89,10 +88,15 @@ impl Mode {
     }
 
     /// The member's address, if etcd could listen there now. See [`Self::flags`] for `failures`.
-    pub fn available_address(&self, order: &Order, failures: u32) -> Option<IpAddr> {
+    pub fn available_address(
+        &self,
+        order: &Order,
+        failures: u32,
+        is_local: fn(IpAddr) -> bool,
+    ) -> Option<IpAddr> {
         match &self.kubeadm {
-            Some(kubeadm) => Some(kubeadm.bindable_arguments(failures)?.peer()?.ip()),
-            None => order.etcd.ip().filter(|ip| has_address(*ip)),
+            Some(kubeadm) => Some(kubeadm.bindable_arguments(failures, is_local)?.peer()?.ip()),
+            None => order.etcd.ip().filter(|ip| is_local(*ip)),
         }
     }
 

@@ -16,6 +16,12 @@ pub fn has_address(ip: IpAddr) -> bool {
     !bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable)
 }
 
+/// Like [`has_address`], but false if that is unknown. It is for decisions that stop a process.
+#[must_use]
+pub fn can_listen(ip: IpAddr) -> bool {
+    TcpListener::bind(SocketAddr::new(ip, 0)).is_ok()
+}
+
 /// The number of files and connections that this process may have open.
 #[must_use]
 pub fn open_files_limit() -> u64 {
@@ -30,5 +36,19 @@ pub fn raise_open_files_limit() {
     if wanted > open_files_limit() {
         // If this is denied, the process works within the old limit.
         let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_error_of_another_kind_shows_neither_that_an_address_is_missing_nor_usable() {
+        // Without a scope, binding a link-local address fails with EINVAL.
+        let unknown = IpAddr::from([0xfe80, 0, 0, 0, 0, 0, 0, 1]);
+        assert!(has_address(unknown));
+        assert!(!can_listen(unknown));
+        assert!(can_listen(IpAddr::from([127, 0, 0, 1])));
     }
 }

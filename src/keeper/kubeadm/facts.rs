@@ -1,6 +1,7 @@
 //! What the keeper knows about kubeadm's manifest, and whether it runs the member itself.
 
 use std::io;
+use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use etcd_operator_etcd::wal::DataDir;
@@ -223,13 +224,18 @@ impl Kubeadm {
 
     /// The arguments with which etcd starts after so many failures.
     pub(super) fn arguments(&self, failures: u32) -> Arguments {
-        self.bindable_arguments(failures).unwrap_or_else(|| self.args.arguments.clone())
+        self.bindable_arguments(failures, has_address)
+            .unwrap_or_else(|| self.args.arguments.clone())
     }
 
     /// The arguments whose addresses the node has: those that kubeadm's pod last ran with, or else
     /// those in `etcd.yaml`. After every second failure the file's come first, because an
     /// administrator may have corrected them.
-    pub fn bindable_arguments(&self, failures: u32) -> Option<Arguments> {
+    pub fn bindable_arguments(
+        &self,
+        failures: u32,
+        is_local: fn(IpAddr) -> bool,
+    ) -> Option<Arguments> {
         // Flags that were written for another image are not tried, because etcd exits on a flag
         // that it does not know.
         let is_usable = |file: &&Manifest| file.image() == self.args.image && file.member().is_ok();
@@ -238,10 +244,10 @@ impl Kubeadm {
         if failures % 2 == 1 {
             candidates.reverse();
         }
-        candidates.retain(|arguments| arguments.listening_ips().all(has_address));
+        candidates.retain(|arguments| arguments.listening_ips().all(is_local));
         // Wildcard listeners can be bound at any address, so the advertised one decides.
         let is_at_own_address =
-            |arguments: &&Arguments| arguments.peer().is_some_and(|peer| has_address(peer.ip()));
+            |arguments: &&Arguments| arguments.peer().is_some_and(|peer| is_local(peer.ip()));
         candidates.iter().find(is_at_own_address).or(candidates.first()).cloned()
     }
 

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::Order;
+use etcd_operator_node::host::has_address;
 use etcd_operator_types::{MemberId, url};
 
 use crate::keeper::Keeper;
@@ -24,7 +25,7 @@ pub(super) fn relocated(
 ) -> Option<Order> {
     let ordered = order.etcd.ip()?;
     let data_dir = keeper.paths.member(&order.member_name);
-    let ip = match mode.available_address(order, keeper.backoff.failures()) {
+    let ip = match mode.available_address(order, keeper.backoff.failures(), has_address) {
         Some(available) if available == ordered => return None,
         Some(available) => available,
         None if is_sole_voter(&data_dir, member) => url::localhost_for(ordered),

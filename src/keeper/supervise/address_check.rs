@@ -3,7 +3,7 @@
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
-use etcd_operator_node::host::has_address;
+use etcd_operator_node::host::{can_listen, has_address};
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use crate::clock::instant;
@@ -55,6 +55,6 @@ fn can_move(keeper: &Keeper, mode: &Mode, running: &Running) -> bool {
     if is_reachable {
         return false;
     }
-    let available = mode.available_address(order, keeper.backoff.failures());
+    let available = mode.available_address(order, keeper.backoff.failures(), can_listen);
     available.is_some_and(|available| available != current)
 }
