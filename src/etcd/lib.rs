@@ -10,6 +10,7 @@ pub mod http;
 pub mod log;
 mod member;
 pub mod metrics;
+pub mod overlap;
 pub mod peer;
 pub mod rpc;
 pub mod snapshot;
