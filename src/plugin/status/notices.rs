@@ -68,6 +68,11 @@ pub(super) fn no_agent(member: &EtcdMember) -> Notice {
     Notice { reason, ..Notice::on_node("agent", member, message.into()) }
 }
 
+pub(super) fn agents_unknown(why: &str) -> Notice {
+    let message = format!("it is unknown whether each member has an agent that runs: {why}");
+    Notice { subject: "agents".into(), reason: String::new(), message }
+}
+
 /// The problems that a member's agent and keeper report.
 pub(super) fn agent_and_keeper(member: &EtcdMember) -> Vec<Notice> {
     let Some(status) = &member.status else { return Vec::new() };

@@ -115,6 +115,9 @@ impl Observed {
         notices.extend(self.refused_write.clone().map(notices::refused_write));
         notices.extend(self.pod_problems.iter().cloned().map(notices::pod));
         notices.extend(self.members_without_agent().map(notices::no_agent));
+        if let Agents(Err(why)) = &self.agents {
+            notices.push(notices::agents_unknown(why));
+        }
         notices.extend(self.members.iter().flat_map(notices::agent_and_keeper));
         notices.extend(notices::api_servers(&self.cluster, &status, &self.members));
         notices.extend(notices::expiries(Mode::of_spec(spec), &certificates, self.now));

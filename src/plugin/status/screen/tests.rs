@@ -569,4 +569,9 @@ fn a_cluster_is_not_healthy_while_a_member_has_no_agent() {
         let text = screen(&observed.overview(), NOW);
         assert!(text.starts_with(&format!("kube-system/kube-etcd: {headline}")), "{text}");
     }
+
+    observed.agents = Agents(Err("pods is forbidden".into()));
+    let text = screen(&observed.overview(), NOW);
+    assert!(text.starts_with("kube-system/kube-etcd: Healthy, with warnings"), "{text}");
+    assert!(text.contains("unknown whether each member has an agent"), "{text}");
 }
