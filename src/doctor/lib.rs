@@ -1,6 +1,6 @@
 //! Observes any etcd without the Kubernetes API, for the planner's `diagnosis`.
 //!
-//! `local` finds the etcd on this machine, with `processes`, `unit` and `config`. `containers` finds
+//! `local` finds the etcd on this machine, with `unit` and `config`. `containers` finds
 //! one whose container has stopped, and `access` the endpoints and credentials.
 //! `cluster`, `peers` and `data` observe the members, and `node`, `faults` and `logs` the machine.
 //! `repair` takes the steps of `--fix`, and `salvage` brings back the only member of kubeadm.
@@ -16,7 +16,6 @@ mod local;
 mod logs;
 mod node;
 mod peers;
-mod processes;
 mod repair;
 mod salvage;
 mod sample;

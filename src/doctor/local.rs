@@ -9,6 +9,8 @@ use etcd_operator_etcd::client::Member;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal::{self, DataDir, Owner};
 use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::control_plane::{Process, Processes, network};
+pub(crate) use etcd_operator_node::control_plane::{STATIC_PODS, children};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{Arguments, Manifest};
 use etcd_operator_node::render::{self, InitialCheck, Start};
@@ -17,10 +19,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
 use crate::config::{self, ConfigError};
-use crate::processes::{Process, Processes, network};
 use crate::unit;
 
-pub(crate) const STATIC_PODS: &str = "/etc/kubernetes/manifests";
 const OPERATOR_ROOT: &str = "/var/lib/etcd-operator";
 const CLIENT_PORT: u16 = 2379;
 /// Where a repair keeps the manifests of the pods that it has stopped.
@@ -358,7 +358,7 @@ impl Machine {
     }
 
     fn processes(&self) -> Processes {
-        Processes::read(children(&self.path("/proc")))
+        Processes::of_machine(&self.root)
     }
 }
 
@@ -370,7 +370,7 @@ impl Program {
             is_running: true,
             process: Some(process.id),
             user: None,
-            arguments: Arguments::new(process.words.iter().skip(1).map(String::as_str)),
+            arguments: process.arguments(),
             environment: process.environment(),
             config: None,
             config_error: None,
@@ -491,12 +491,4 @@ impl Program {
 fn user_of(pod: &Manifest) -> Option<String> {
     let of_pod = pod.field("/spec/securityContext/runAsUser");
     pod.of_container("securityContext/runAsUser").or(of_pod).map(Value::to_string)
-}
-
-/// The entries of a directory, in order. There are none if it cannot be read.
-pub(crate) fn children(dir: &Path) -> Vec<PathBuf> {
-    let mut all =
-        Vec::from_iter(std::fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path()));
-    all.sort();
-    all
 }

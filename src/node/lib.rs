@@ -5,6 +5,7 @@ pub mod binary;
 pub mod ca;
 pub mod clock;
 pub mod contract;
+pub mod control_plane;
 pub mod disk;
 pub mod files;
 pub mod host;

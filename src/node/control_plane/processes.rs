@@ -4,26 +4,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use super::children;
+use crate::kubeadm::Arguments;
+
 /// What runs on a machine.
-pub(crate) struct Processes {
-    pub(crate) own: Vec<Process>,
+pub struct Processes {
+    /// The machine's own processes, with those of its pods.
+    pub own: Vec<Process>,
     /// The names of the control-plane nodes that are containers, as with kind. Their files are not
     /// the machine's.
-    pub(crate) nodes_in_containers: Vec<String>,
+    pub nodes_in_containers: Vec<String>,
 }
 
-pub(crate) struct Process {
-    pub(crate) id: u32,
-    pub(crate) parent: Option<u32>,
+/// A process, as `/proc` shows it.
+pub struct Process {
+    /// Its process ID.
+    pub id: u32,
+    /// Its parent's process ID.
+    pub parent: Option<u32>,
     /// Its command line.
-    pub(crate) words: Vec<String>,
+    pub words: Vec<String>,
     /// Its directory in `/proc`.
-    pub(crate) dir: PathBuf,
+    pub dir: PathBuf,
 }
 
 impl Processes {
-    /// `dirs` are the entries of `/proc`.
-    pub(crate) fn read(dirs: Vec<PathBuf>) -> Self {
+    /// Reads the `/proc` of the machine whose file system is at `root`.
+    pub fn of_machine(root: &Path) -> Self {
+        let dirs = children(&root.join("proc"));
         let mut all = Vec::from_iter(dirs.into_iter().filter_map(Process::read));
         // A kubelet always has the network of its node.
         let is_guest = |process: &&Process| process.is("kubelet") && process.has_own_network();
@@ -46,6 +54,19 @@ impl Processes {
         });
         Self { own: all, nodes_in_containers }
     }
+
+    /// Whether the machine's kubelet is running.
+    pub fn has_kubelet(&self) -> bool {
+        self.own.iter().any(|process| process.is("kubelet"))
+    }
+
+    /// The processes of a program that are known to use the machine's network, as its control plane
+    /// does. The pods of an application or of a hosted cluster have their own.
+    pub fn on_host_network(self, program: &str) -> Vec<Process> {
+        let is_meant =
+            |process: &Process| process.is(program) && process.uses_host_network() == Some(true);
+        self.own.into_iter().filter(is_meant).collect()
+    }
 }
 
 impl Process {
@@ -59,18 +80,28 @@ impl Process {
 
     /// Whether it runs this program, without a subcommand. `etcd grpc-proxy` and `etcd gateway` are no
     /// members.
-    pub(crate) fn is(&self, name: &str) -> bool {
+    pub fn is(&self, name: &str) -> bool {
         let program = self.words.first().and_then(|word| Path::new(word).file_name());
         program.is_some_and(|program| program == name)
             && self.words.get(1).is_none_or(|word| word.starts_with('-'))
     }
 
     /// Whether its network is known to differ from the machine's.
-    pub(crate) fn has_own_network(&self) -> bool {
-        is_same_network(&self.dir, &self.dir.with_file_name("1")) == Some(false)
+    pub fn has_own_network(&self) -> bool {
+        self.uses_host_network() == Some(false)
     }
 
-    pub(crate) fn environment(&self) -> BTreeMap<String, String> {
+    fn uses_host_network(&self) -> Option<bool> {
+        is_same_network(&self.dir, &self.dir.with_file_name("1"))
+    }
+
+    /// Its flags.
+    pub fn arguments(&self) -> Arguments {
+        Arguments::new(self.words.iter().skip(1).map(String::as_str))
+    }
+
+    /// Its environment variables.
+    pub fn environment(&self) -> BTreeMap<String, String> {
         let variables = strings(&self.dir.join("environ"));
         let pairs = variables.iter().filter_map(|variable| variable.split_once('='));
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
@@ -78,7 +109,7 @@ impl Process {
 
     /// The data directory of the member that it runs, whatever the program's name. A backup tool
     /// does not keep the database and the log open together.
-    pub(crate) fn open_data_dir(&self) -> Option<PathBuf> {
+    pub fn open_data_dir(&self) -> Option<PathBuf> {
         let links = std::fs::read_dir(self.dir.join("fd")).ok()?.flatten();
         let files = Vec::from_iter(links.filter_map(|link| link.path().read_link().ok()));
         let has_log =
@@ -95,7 +126,7 @@ impl Process {
 }
 
 /// The network namespace of the process with this directory.
-pub(crate) fn network(dir: &Path) -> Option<PathBuf> {
+pub fn network(dir: &Path) -> Option<PathBuf> {
     std::fs::read_link(dir.join("ns/net")).ok()
 }
 

@@ -1,0 +1,28 @@
+//! The control plane of this node, for the commands that replace etcd's data underneath it.
+//!
+//! `processes` finds a node's programs in `/proc`, `stop` ends them, and `api_server` restarts the API
+//! server and waits until it is ready. None of this needs the Kubernetes API or the container runtime.
+//!
+//! `root` is always the directory at which the node's file system is mounted, usually `/`.
+
+mod api_server;
+mod processes;
+mod stop;
+
+use std::path::{Path, PathBuf};
+
+pub use api_server::{ApiServer, ApiServerError, restart_api_servers};
+pub use processes::{Process, Processes, network};
+pub use stop::{StillRunning, end_processes};
+
+/// The kubelet's usual directory of static pod manifests.
+pub const STATIC_PODS: &str = "/etc/kubernetes/manifests";
+
+/// The entries of a directory, in order. There are none if it cannot be read.
+#[must_use]
+pub fn children(dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+    let mut paths = Vec::from_iter(entries.map(|entry| entry.path()));
+    paths.sort();
+    paths
+}
