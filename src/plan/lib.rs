@@ -22,6 +22,7 @@ mod phase;
 pub mod pivot;
 pub mod rollout;
 mod rules;
+pub mod sources;
 mod step;
 pub mod survivor;
 

@@ -1,0 +1,83 @@
+use super::Condition::{Complete, Partial, Unavailable, Verified};
+use super::History::{Current, Other, Successor, Unproven};
+use super::Kind::{Backup, BackupAndLog, Member, Salvage};
+use super::Loss::{KeysInDoubt, LaterWrites, OtherMembers, UnusedSource};
+use super::*;
+
+fn own(kind: Kind, condition: Condition, revision: i64) -> Source {
+    Source { kind, history: Current, condition, revision, time: None }
+}
+
+fn backup(history: History, revision: i64) -> Source {
+    Source { history, ..own(Backup, Verified, revision) }
+}
+
+fn at(millis: u64, source: Source) -> Source {
+    Source { time: Some(Timestamp::from_millis(millis)), ..source }
+}
+
+#[test]
+fn the_better_of_two_sources_wins_in_either_order() {
+    let member = own(Member, Complete, 50);
+    let without_key = Source { condition: Unavailable, ..backup(Unproven, 90) };
+    let cases: &[(Source, Source, &[Loss])] = &[
+        // The history counts first.
+        (member, backup(Other, 90), &[]),
+        (own(Salvage, Partial, 5), backup(Other, 90), &[KeysInDoubt]),
+        (member, backup(Unproven, 90), &[UnusedSource]),
+        (member, backup(Unproven, 40), &[]),
+        (backup(Successor, 90), member, &[LaterWrites]),
+        // Within one history the revision counts, whatever a clock said.
+        (backup(Current, 51), member, &[LaterWrites]),
+        (own(BackupAndLog, Complete, 51), member, &[]),
+        (own(BackupAndLog, Partial, 50), backup(Current, 40), &[KeysInDoubt]),
+        (at(1, backup(Current, 50)), at(2, backup(Current, 40)), &[LaterWrites]),
+        // Then the condition and the kind count.
+        (backup(Current, 50), own(Salvage, Partial, 50), &[LaterWrites]),
+        (member, own(BackupAndLog, Complete, 50), &[]),
+        (own(BackupAndLog, Complete, 50), own(Salvage, Complete, 50), &[]),
+        (own(Salvage, Complete, 50), own(Member, Unavailable, 50), &[]),
+        (member, without_key, &[UnusedSource]),
+        // No member's data is left to show which history is the current one.
+        (at(2, backup(Unproven, 9)), at(1, backup(Unproven, 90)), &[LaterWrites, UnusedSource]),
+        (backup(Unproven, 90), at(1, backup(Unproven, 9)), &[LaterWrites]),
+    ];
+    for &(better, worse, losses) in cases {
+        for (best, sources) in [[better, worse], [worse, better]].iter().enumerate() {
+            let expected = Choice { best, losses: losses.to_vec() };
+            assert_eq!(choose(sources, Others::HaveNothingMore), Some(expected), "{sources:?}");
+        }
+    }
+}
+
+#[test]
+fn neither_another_history_nor_damaged_data_is_chosen_for_want_of_better() {
+    let sources = [backup(Other, 90), own(Member, Unavailable, 50)];
+    assert_eq!(choose(&sources, Others::HaveNothingMore), None);
+}
+
+#[test]
+fn members_that_were_not_compared_need_consent_with_every_kind_of_source() {
+    for kind in [Member, Salvage, BackupAndLog] {
+        let choice = choose(&[own(kind, Complete, 50); 2], Others::MayHaveMore).unwrap();
+        assert_eq!(choice.best, 0);
+        assert_eq!(choice.without_consent(&[]), [OtherMembers]);
+    }
+}
+
+#[test]
+fn each_consent_covers_only_its_own_losses() {
+    let losses = vec![OtherMembers, LaterWrites, UnusedSource, KeysInDoubt];
+    let choice = Choice { best: 0, losses };
+    let cases: &[(&[Consent], &[Loss])] = &[
+        (&[Consent::Answer], &[]),
+        (&[Consent::Yes], &[UnusedSource, KeysInDoubt]),
+        (&[Consent::NamedBackup], &[UnusedSource, KeysInDoubt]),
+        (&[Consent::MayLoseWrites], &[KeysInDoubt]),
+        (&[Consent::AcceptPartial], &[OtherMembers, LaterWrites, UnusedSource]),
+        (&[Consent::MayLoseWrites, Consent::AcceptPartial], &[]),
+    ];
+    for &(given, left) in cases {
+        assert_eq!(choice.without_consent(given), left, "{given:?}");
+    }
+}
