@@ -70,6 +70,8 @@ pub enum Others {
     HaveNothingMore,
     /// They may have acknowledged writes that this member lacks.
     MayHaveMore,
+    /// One of them has damaged data with a more recent log, which could be salvaged there.
+    HaveMore,
 }
 
 /// The best source, and what may be lost with it.
@@ -88,7 +90,7 @@ pub enum Loss {
     OtherMembers,
     /// Those after the end of the source.
     LaterWrites,
-    /// Those of a source with a higher revision, which is unavailable or of an unproven history.
+    /// Those of a source that reaches further, but is unavailable or of an unproven history.
     UnusedSource,
     /// Those of the keys that are in doubt.
     KeysInDoubt,
@@ -139,7 +141,7 @@ struct Rank {
 
 fn losses(chosen: &Source, sources: &[Source], others: Others) -> Vec<Loss> {
     let mut losses = Vec::new();
-    if others == Others::MayHaveMore {
+    if others != Others::HaveNothingMore {
         losses.push(Loss::OtherMembers);
     }
     match chosen.condition {
@@ -149,7 +151,7 @@ fn losses(chosen: &Source, sources: &[Source], others: Others) -> Vec<Loss> {
     }
     let may_have_more =
         |source: &Source| source.history != History::Other && source.revision > chosen.revision;
-    if sources.iter().any(may_have_more) {
+    if others == Others::HaveMore || sources.iter().any(may_have_more) {
         losses.push(Loss::UnusedSource);
     }
     losses
@@ -187,7 +189,7 @@ impl fmt::Display for Loss {
             Self::OtherMembers => "acknowledged writes may be missing that only other members have",
             Self::LaterWrites => "any writes after the end of this source will be lost",
             Self::UnusedSource => {
-                "another source has a higher revision, but cannot be read or is not shown to be of \
+                "another source reaches further, but cannot be read here or is not shown to be of \
                  the same history"
             }
             Self::KeysInDoubt => "the result is partial",

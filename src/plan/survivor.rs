@@ -1,10 +1,16 @@
 //! Decides which of several nodes has the most recent data, and whether writes may be lost.
+//!
+//! Only intact data can be the survivor. The log of a member whose database is damaged still shows
+//! how far that member got, and so counts as evidence.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_types::inspection::{Data, Report, Verdict, problem_summary};
 use etcd_operator_types::{Timestamp, quorum_of};
+
+use crate::sources::Others;
 
 const DAMAGED_DATA: &str = "docs/damaged-data.md";
 
@@ -12,8 +18,32 @@ const DAMAGED_DATA: &str = "docs/damaged-data.md";
 /// again.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(15 * 60);
 
-/// A node, and the intact data of its member.
-type Candidate<'r> = (&'r Report, &'r Data);
+/// A node whose member has a readable log. Its database may be damaged.
+#[derive(Clone, Copy)]
+struct Log<'r> {
+    report: &'r Report,
+    data: &'r Data,
+}
+
+impl<'r> Log<'r> {
+    fn of(report: &'r Report) -> Option<Self> {
+        let is_readable = |data: &&Data| {
+            let is_members = data.is_own && data.member_id == report.member_id;
+            is_members && data.cluster_id == report.cluster_id && data.last_index > 0
+        };
+        let data = report.own().or_else(|| report.data.iter().find(is_readable))?;
+        (!report.removed).then_some(Self { report, data })
+    }
+
+    /// The term and the index of its last entry, in the order in which Raft compares them.
+    fn end(self) -> (u64, u64) {
+        (self.data.last_term, self.data.last_index)
+    }
+
+    fn has_intact_data(self) -> bool {
+        self.data.problem.is_empty()
+    }
+}
 
 /// Compares the reports of the nodes of one cluster.
 ///
@@ -25,63 +55,108 @@ type Candidate<'r> = (&'r Report, &'r Data);
 /// used.
 #[must_use]
 pub fn compare(reports: &[Report]) -> Verdict {
-    if let Some(why) = rejection(reports) {
-        return Verdict::no_survivor(why, Vec::new());
-    }
     let mut notes = Vec::new();
-    // Every acknowledged write is in some voters' logs, so a learner's log adds nothing to them.
-    let (learners, mut voters): (Vec<_>, Vec<_>) =
-        candidates(reports, &mut notes).into_iter().partition(|(_, data)| is_learner(data));
-    for (report, data) in &learners {
-        notes.push(format!(
-            "{} is excluded: its member was a learner, and etcd cannot start a cluster from a \
-             learner's data (its log reaches term {} and index {})",
-            report.node, data.last_term, data.last_index
+    let logs = match comparable_logs(reports, &mut notes) {
+        Ok(logs) => logs,
+        Err(why) => return Verdict::no_survivor(why, notes),
+    };
+    let mut verdict = match survivor(&logs) {
+        Some(survivor) => verdict_for(survivor, &logs, newest_time(reports), notes),
+        None => Verdict::no_survivor(why_no_survivor(&logs), notes),
+    };
+    if let Some(most_recent) = logs.first().filter(|log| !log.has_intact_data())
+        && !verdict.complete
+    {
+        verdict.notes.push(format!(
+            "{} has the most recent log (term {}, index {}); run `recover` there to salvage it",
+            most_recent.report.node, most_recent.data.last_term, most_recent.data.last_index
         ));
     }
-    let clusters: BTreeSet<&str> =
-        voters.iter().map(|(report, _)| report.cluster_id.as_str()).collect();
+    verdict
+}
+
+/// What the other members may have that the node of `own` lacks, whether its data is intact or not.
+/// `reports` are those of all inspected nodes, including that one.
+///
+/// # Errors
+/// The result of [`compare`], if the cluster must not be rebuilt on that node: another has intact
+/// data that is at least as good, or the reports do not belong together.
+pub fn others(own: &Report, reports: &[Report]) -> Result<Others, Verdict> {
+    let logs = comparable_logs(reports, &mut Vec::new()).map_err(|_| compare(reports))?;
+    let own_log = logs.iter().copied().find(|log| log.report.node == own.node);
+    let own_end = own_log.map(Log::end);
+    let is_complete = |log| verdict_for(log, &logs, newest_time(reports), Vec::new()).complete;
+    let has_better_node = survivor(&logs).is_some_and(|best| {
+        best.report.node != own.node && (Some(best.end()) >= own_end || is_complete(best))
+    });
+    if has_better_node || is_superseded(own, reports) {
+        Err(compare(reports))
+    } else if own_log.is_some_and(is_complete) {
+        Ok(Others::HaveNothingMore)
+    } else if logs.iter().any(|log| Some(log.end()) > own_end) {
+        Ok(Others::HaveMore)
+    } else if is_only_member(own) {
+        Ok(Others::HaveNothingMore)
+    } else {
+        Ok(Others::MayHaveMore)
+    }
+}
+
+/// Whether neither the node's log nor its keeper knows of another member.
+#[must_use]
+pub fn is_only_member(report: &Report) -> bool {
+    let own_data = report.data.iter().filter(|data| data.is_own);
+    let mut voters = own_data.flat_map(|data| &data.voters).flatten();
+    voters.all(|voter| *voter == report.member_id)
+        && report.endpoints.iter().all(|endpoint| *endpoint == report.own_endpoint)
+}
+
+/// The readable logs of the newest lineage, the most recent first. Of equal logs, those with intact
+/// data come first, and then the node's name decides. The error says why there is no comparison.
+fn comparable_logs<'r>(
+    reports: &'r [Report],
+    notes: &mut Vec<String>,
+) -> Result<Vec<Log<'r>>, String> {
+    if let Some(why) = rejection(reports) {
+        return Err(why);
+    }
+    for report in reports {
+        let node = &report.node;
+        notes.extend(why_excluded(report, reports).map(|why| format!("{node} is excluded: {why}")));
+        notes.extend(problem_summary(&report.certificates).map(|why| format!("{node}: {why}")));
+    }
+    let current = reports.iter().filter(|report| !is_superseded(report, reports));
+    let mut logs = Vec::from_iter(current.filter_map(Log::of));
+    let clusters = BTreeSet::from_iter(logs.iter().map(|log| log.report.cluster_id.as_str()));
     if clusters.len() > 1 {
         let clusters = Vec::from_iter(clusters).join(", ");
-        let why = format!("the nodes have data from different etcd clusters: {clusters}");
-        return Verdict::no_survivor(why, notes);
+        return Err(format!("the nodes have data from different etcd clusters: {clusters}"));
     }
-    // The most recent log comes first. The node's name breaks ties.
-    voters.sort_by(|(a, x), (b, y)| {
-        (y.last_term, y.last_index)
-            .cmp(&(x.last_term, x.last_index))
-            .then_with(|| a.node.cmp(&b.node))
-    });
-    let Some(&(survivor, data)) = voters.first() else {
-        let why = if learners.is_empty() {
-            format!(
-                "no inspected node has intact member data; inspect all other disks, and if they are \
-                 damaged too, use `recover from-salvage` (see {DAMAGED_DATA})"
-            )
-        } else {
-            format!(
-                "no inspected node has intact data of a voter; if no other disk is left, use \
-                 `recover from-salvage` on a learner's (see {DAMAGED_DATA}), or restore a backup"
-            )
-        };
-        return Verdict::no_survivor(why, notes);
-    };
-    let newest = reports
-        .iter()
-        .filter_map(|report| Timestamp::parse(&report.time))
-        .max()
-        .unwrap_or_default();
-    let mut counted = BTreeSet::new();
-    for &(report, data) in &voters {
-        match why_not_counted((report, data), survivor, newest) {
-            Some(why) => notes.push(format!(
-                "{} does not count towards ruling out lost writes: {why}",
-                report.node
-            )),
-            None => drop(counted.insert(data.member_id.as_str())),
-        }
+    logs.sort_by_key(|log| (Reverse(log.end()), !log.has_intact_data(), &log.report.node));
+    Ok(logs)
+}
+
+/// The first of the logs from whose data etcd can start a cluster.
+fn survivor<'r>(logs: &[Log<'r>]) -> Option<Log<'r>> {
+    logs.iter().copied().find(|log| log.has_intact_data() && !is_learner(log.data))
+}
+
+fn why_no_survivor(logs: &[Log<'_>]) -> String {
+    if logs.iter().any(|log| log.has_intact_data()) {
+        format!(
+            "no inspected node has intact data of a voter; if no other disk is left, use \
+             `recover from-salvage` on a learner's (see {DAMAGED_DATA}), or restore a backup"
+        )
+    } else {
+        format!(
+            "no inspected node has intact member data; inspect all other disks, and if they are \
+             damaged too, use `recover` or `recover from-salvage` (see {DAMAGED_DATA})"
+        )
     }
-    survivor_verdict((survivor, data), &counted, notes)
+}
+
+fn newest_time(reports: &[Report]) -> Timestamp {
+    reports.iter().filter_map(|report| Timestamp::parse(&report.time)).max().unwrap_or_default()
 }
 
 /// Why the reports cannot or need not be compared.
@@ -100,33 +175,42 @@ fn rejection(reports: &[Report]) -> Option<String> {
     Some(format!("according to {}, {}", report.node, report.quorum_summary()))
 }
 
-/// The nodes with intact data of the newest lineage. It adds a note for each of the others.
-fn candidates<'r>(reports: &'r [Report], notes: &mut Vec<String>) -> Vec<Candidate<'r>> {
-    let newest = reports.iter().max_by_key(|report| report.lineage);
-    let (lineage, cluster) =
-        newest.map_or((0, ""), |report| (report.lineage, report.cluster_id.as_str()));
-    // The lineage alone is not enough: a node that was retired and then rejoined its cluster has a
-    // higher one than the others.
-    let (superseded, current): (Vec<&Report>, Vec<&Report>) =
-        reports.iter().partition(|report| report.lineage < lineage && report.cluster_id != cluster);
-    for report in superseded {
-        notes.push(format!(
-            "{} is excluded: its lineage {} is from before the last recovery (lineage {lineage})",
-            report.node, report.lineage
+/// Whether a node's data is from before the last recovery. The lineage alone does not tell: a node
+/// that was retired and then rejoined its cluster has a higher one than the others.
+fn is_superseded(report: &Report, reports: &[Report]) -> bool {
+    let newest = reports.iter().max_by_key(|other| other.lineage).unwrap_or(report);
+    report.lineage < newest.lineage && report.cluster_id != newest.cluster_id
+}
+
+/// Why a node cannot be the survivor, however recent its log is.
+fn why_excluded(report: &Report, reports: &[Report]) -> Option<String> {
+    if is_superseded(report, reports) {
+        let newest = reports.iter().map(|other| other.lineage).max()?;
+        return Some(format!(
+            "its lineage {} is from before the last recovery (lineage {newest})",
+            report.lineage
         ));
     }
-    notes.extend(reports.iter().filter_map(|report| {
-        Some(format!("{}: {}", report.node, problem_summary(&report.certificates)?))
-    }));
-    for report in current.iter().filter(|report| report.own().is_none()) {
-        let why = match report.data.iter().find(|data| data.is_own) {
-            _ if report.removed => "its member was removed from the cluster",
-            Some(data) => &data.problem,
-            None => "it has no member data",
-        };
-        notes.push(format!("{} is excluded: {why}", report.node));
+    match report.data.iter().find(|data| data.is_own) {
+        _ if report.removed => Some("its member was removed from the cluster".into()),
+        None => Some("it has no member data".into()),
+        Some(data) => why_not_startable(data),
     }
-    current.into_iter().filter_map(|report| Some((report, report.own()?))).collect()
+}
+
+/// Why etcd cannot start a cluster from this data as it is.
+#[must_use]
+pub fn why_not_startable(data: &Data) -> Option<String> {
+    if !data.problem.is_empty() {
+        return Some(data.problem.clone());
+    }
+    is_learner(data).then(|| {
+        format!(
+            "its member was a learner, and etcd cannot start a cluster from a learner's data (its \
+             log reaches term {} and index {})",
+            data.last_term, data.last_index
+        )
+    })
 }
 
 /// Whether the member is a learner at the end of its own log.
@@ -136,12 +220,15 @@ fn is_learner(data: &Data) -> bool {
 
 /// A log does not count if it may have lost entries, or may have gained some since its report.
 fn why_not_counted(
-    (report, data): Candidate<'_>,
+    Log { report, data }: Log<'_>,
     survivor: &Report,
     newest: Timestamp,
 ) -> Option<String> {
     if !data.suspect.is_empty() {
         return Some(data.suspect.clone());
+    }
+    if data.commit > data.last_index {
+        return Some("its log has lost committed entries".into());
     }
     let age = newest.since(Timestamp::parse(&report.time).unwrap_or(newest));
     // The survivor's later writes are in the data from which the cluster is rebuilt.
@@ -154,12 +241,26 @@ fn why_not_counted(
     })
 }
 
-/// Checks whether the `counted` members intersect every majority of the survivor's voter sets.
-fn survivor_verdict(
-    (survivor, data): Candidate<'_>,
-    counted: &BTreeSet<&str>,
-    notes: Vec<String>,
+/// Checks whether the members whose logs are no more recent than `chosen` intersect every majority
+/// of its voter sets. `newest` is the time of the newest report.
+fn verdict_for(
+    chosen: Log<'_>,
+    logs: &[Log<'_>],
+    newest: Timestamp,
+    mut notes: Vec<String>,
 ) -> Verdict {
+    let Log { report: survivor, data } = chosen;
+    let mut counted = BTreeSet::new();
+    // Every acknowledged write is in some voters' logs, so a learner's log adds nothing to them.
+    for log in logs.iter().filter(|log| log.end() <= chosen.end() && !is_learner(log.data)) {
+        match why_not_counted(*log, survivor, newest) {
+            Some(why) => notes.push(format!(
+                "{} does not count towards ruling out lost writes: {why}",
+                log.report.node
+            )),
+            None => drop(counted.insert(log.data.member_id.as_str())),
+        }
+    }
     let compared =
         |voters: &Vec<String>| voters.iter().filter(|id| counted.contains(id.as_str())).count();
     let meets_every_majority =

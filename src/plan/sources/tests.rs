@@ -62,6 +62,8 @@ fn members_that_were_not_compared_need_consent_with_every_kind_of_source() {
         let choice = choose(&[own(kind, Complete, 50); 2], Others::MayHaveMore).unwrap();
         assert_eq!(choice.best, 0);
         assert_eq!(choice.without_consent(&[]), [OtherMembers]);
+        let behind = choose(&[own(kind, Complete, 50)], Others::HaveMore).unwrap();
+        assert_eq!(behind.without_consent(&[Consent::Yes]), [UnusedSource]);
     }
 }
 

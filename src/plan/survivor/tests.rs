@@ -221,3 +221,47 @@ fn the_new_lineage_is_above_all_known_ones_except_those_of_retired_nodes() {
     assert_eq!(next_lineage(&report(1, 1, false), &[report(1, 2, false)]), 3);
     assert_eq!(next_lineage(&report(1, 2, true), &[]), 3);
 }
+
+fn with_damaged_database(node: &str, last_index: u64) -> Report {
+    let mut damaged = Report { member_id: node.into(), ..report(node, 5, last_index) };
+    damaged.data[0].cluster_id = "c1".into();
+    damaged.data[0].problem = "its database is damaged: page 4".into();
+    damaged
+}
+
+#[test]
+fn the_log_of_a_damaged_member_counts_but_only_intact_data_survives() {
+    let equal = compare(&[with_damaged_database("cp1", 800), report("cp2", 5, 800)]);
+    assert_eq!((equal.survivor.as_deref(), equal.complete), (Some("cp2"), true), "{equal}");
+    let ahead = compare(&[with_damaged_database("cp1", 821), report("cp2", 5, 800)]);
+    assert_eq!((ahead.survivor.as_deref(), ahead.complete), (Some("cp2"), false), "{ahead}");
+    assert!(ahead.to_string().contains("cp1 has the most recent log"), "{ahead}");
+    let mut truncated = with_damaged_database("cp1", 700);
+    truncated.data[0].commit = 821;
+    assert!(!compare(&[truncated, report("cp2", 5, 800)]).complete);
+}
+
+#[test]
+fn intact_and_damaged_members_are_compared_with_the_others_by_one_rule() {
+    let intact = |node, last_index| report(node, 5, last_index);
+    let damaged = with_damaged_database;
+    let mut alone = damaged("cp1", 0);
+    alone.data[0].voters.clear();
+    let recovered = Report { lineage: 2, cluster_id: "c2".into(), ..damaged("cp2", 0) };
+    // The first report is this node's. `None` stands for a refusal.
+    let cases = [
+        (vec![alone], Some(Others::HaveNothingMore)),
+        (vec![intact("cp1", 800)], Some(Others::MayHaveMore)),
+        (vec![damaged("cp1", 800)], Some(Others::MayHaveMore)),
+        (vec![damaged("cp1", 821), intact("cp2", 800)], Some(Others::HaveNothingMore)),
+        (vec![damaged("cp2", 800), damaged("cp1", 800)], Some(Others::HaveNothingMore)),
+        (vec![intact("cp1", 800), damaged("cp2", 821)], Some(Others::HaveMore)),
+        (vec![damaged("cp1", 800), intact("cp2", 800)], None),
+        (vec![intact("cp1", 800), intact("cp2", 821)], None),
+        (vec![damaged("cp1", 821), intact("cp2", 800), intact("cp3", 800)], None),
+        (vec![intact("cp1", 800), recovered], None),
+    ];
+    for (reports, expected) in cases {
+        assert_eq!(others(&reports[0], &reports).ok(), expected, "{reports:#?}");
+    }
+}
