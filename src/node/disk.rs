@@ -6,6 +6,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::wal::{self, DataDir};
+use etcd_operator_types::Bytes;
 use rustix::fs::{CWD, FlockOperation, RenameFlags, fcntl_lock, flock, renameat_with, statvfs};
 use rustix::io::Errno;
 
@@ -87,7 +88,8 @@ pub fn has_files(paths: &Paths, member_name: &str) -> bool {
 /// # Errors
 /// When the file system fails.
 pub fn install(paths: &Paths, member_name: &str, from: &Path) -> io::Result<()> {
-    let (to, files) = (paths.member_files(member_name), from.join("member"));
+    let to = paths.member_files(member_name);
+    let files = from.join("member");
     match paths.layout {
         Layout::PerMember => fs::rename(from, to)?,
         Layout::Kubeadm if to.is_file() => exchange(&files, &to)?,
@@ -106,6 +108,38 @@ fn leave_tombstone(paths: &Paths, to: &Path) -> io::Result<()> {
     File::create(to.join("member"))?.sync_all()?;
     exchange(&to.join("member"), &paths.tombstone())?;
     sync_dir(to)
+}
+
+/// The bytes that etcd needs for its log. It allocates segments of 64 MB, one ahead, and exits if it
+/// cannot.
+pub const LOG_RESERVE: u64 = 128 << 20;
+
+/// Why new data does not fit on a disk.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages document the variants")]
+pub enum RoomError {
+    #[error(
+        "{dir} has {} free, and this needs {}; free space there, but delete nothing in etcd's \
+         directory `member`",
+        Bytes(*free), Bytes(*needed)
+    )]
+    TooLittle { dir: PathBuf, free: u64, needed: u64 },
+    #[error(transparent)]
+    Io(#[from] PathError),
+}
+
+/// Checks that the disk of `dir` has room for `bytes` of new data, and for the [`LOG_RESERVE`].
+///
+/// # Errors
+/// When it has not, or the file system fails.
+pub fn check_room(dir: &Path, bytes: u64) -> Result<(), RoomError> {
+    let disk = statvfs(dir).map_err(io::Error::from).map_err(at(dir))?;
+    let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+    let needed = bytes.saturating_add(LOG_RESERVE);
+    if free < needed {
+        return Err(RoomError::TooLittle { dir: dir.to_owned(), free, needed });
+    }
+    Ok(())
 }
 
 /// Why data cannot be locked or moved.
@@ -149,7 +183,8 @@ pub struct Locks {
 /// # Errors
 /// [`ArchiveError::InUse`] if another process holds one.
 pub fn lock(member: &Path) -> Result<Locks, ArchiveError> {
-    let (mut held, exclusive) = (Vec::new(), FlockOperation::NonBlockingLockExclusive);
+    let mut held = Vec::new();
+    let exclusive = FlockOperation::NonBlockingLockExclusive;
     held.extend(lock_file(&member.join("member/snap/db"), |file| flock(file, exclusive))?);
     let wal_dir = member.join("member/wal");
     let segment = match wal::last_segment(&wal_dir) {
@@ -192,7 +227,8 @@ pub fn fits_archive(paths: &Paths, member_name: &str, limit: u64) -> Result<(), 
         size => size.map_err(at(&path)),
     };
     let archive = paths.archive();
-    let (held, more) = (size_of(archive.clone())?, size_of(paths.member_files(member_name))?);
+    let held = size_of(archive.clone())?;
+    let more = size_of(paths.member_files(member_name))?;
     if held.saturating_add(more) > limit {
         return Err(ArchiveError::Full { archive, held, more, limit });
     }
@@ -226,6 +262,16 @@ pub fn archive(paths: &Paths, member_name: &str, limit: u64) -> Result<PathBuf, 
     sync_dir(&archive).map_err(at(&archive))?;
     sync_dir(&paths.data).map_err(at(&paths.data))?;
     Ok(to)
+}
+
+/// Whether a path has a name that [`archive`] gives: a member's name, a dash, and a time in
+/// milliseconds. In kubeadm's data directory, a user may have a directory `archive` too.
+#[must_use]
+pub fn is_archive_entry(path: &Path) -> bool {
+    // All times from 2001 to 2286 have so many digits.
+    const DIGITS: usize = 13;
+    let parts = path.file_name().and_then(|name| name.to_str()?.rsplit_once('-'));
+    parts.is_some_and(|(_, time)| time.len() == DIGITS && time.parse::<u64>().is_ok())
 }
 
 /// The total size of the files under a directory, in bytes.

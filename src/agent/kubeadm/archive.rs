@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::{ARCHIVE_LIMIT, disk};
@@ -14,14 +14,20 @@ use crate::task::Task;
 
 /// Moves one entry at a time. What does not fit stays, and is reported as leftover data.
 pub(super) fn reconcile(context: &MemberContext, task: &Task<()>) {
-    let (paths, reserve) = (context.paths(), context.args().backup_reserve);
-    let entries = fs::read_dir(paths.archive()).into_iter().flatten().flatten();
-    // In a new entry, `member` is a file until the keeper has exchanged it with the data.
-    let complete = entries.map(|entry| entry.path()).filter(|it| it.join("member").is_dir());
-    let Some(entry) = complete.min() else { return };
+    let paths = context.paths();
+    let reserve = context.args().backup_reserve;
+    let Some(entry) = next_entry(&paths) else { return };
     task.run(context, &entry.display().to_string(), async move {
         tokio::task::spawn_blocking(move || move_out(&entry, &paths, reserve)).await?
     });
+}
+
+/// The first entry that the keeper has made and completed.
+fn next_entry(paths: &Paths) -> Option<PathBuf> {
+    let entries = fs::read_dir(paths.archive()).into_iter().flatten().flatten();
+    let own = entries.map(|entry| entry.path()).filter(|entry| disk::is_archive_entry(entry));
+    // In a new entry, `member` is a file until the keeper has exchanged it with the data.
+    own.filter(|entry| entry.join("member").is_dir()).min()
 }
 
 /// `reserve` is the percentage of the file system that stays free.
@@ -57,4 +63,24 @@ fn copy(from: &Path, to: &Path) -> io::Result<()> {
         copy(&entry.path(), &to.join(entry.file_name()))?;
     }
     File::open(to)?.sync_all()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_users_own_copies_in_the_archive_stay_where_they_are() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("etcd");
+        let paths = Paths::of(root.path().join("operator"), data.clone()).with_kubeadm(&data);
+        for name in ["before-upgrade", "cp1-20261231", "cp1-20261231214035"] {
+            fs::create_dir_all(paths.archive().join(name).join("member")).unwrap();
+        }
+        assert_eq!(next_entry(&paths), None);
+
+        fs::create_dir(data.join("member")).unwrap();
+        let archived = disk::archive(&paths, "cp1", ARCHIVE_LIMIT).unwrap();
+        assert_eq!(next_entry(&paths), Some(archived));
+    }
 }

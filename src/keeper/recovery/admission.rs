@@ -57,6 +57,12 @@ pub(super) enum Refusal {
          command again"
     )]
     Stale,
+    #[error("the snapshot cannot be read: {0}")]
+    Snapshot(#[from] files::PathError),
+    #[error(transparent)]
+    Room(#[from] disk::RoomError),
+    #[error(transparent)]
+    Archive(#[from] disk::ArchiveError),
 }
 
 /// The recovery request, unless it is finished. An unusable file counts as missing.
@@ -94,7 +100,7 @@ pub fn admit_while_serving(
 ) -> bool {
     let admitted = match list.members.as_slice() {
         _ if !recovery.while_serving => Err(Refusal::QuorumResponds),
-        [only] if only.id == own && !only.is_learner => check_fresh(recovery),
+        [only] if only.id == own && !only.is_learner => check_restore(keeper, recovery),
         members => Err(Refusal::NotOnlyMember(members.len())),
     };
     if let Err(why) = admitted {
@@ -103,6 +109,20 @@ pub fn admit_while_serving(
     }
     progress::set_step(&mut keeper.file.state, recovery, RecoveryStep::Building, "");
     keeper.save("restore started")
+}
+
+/// Checks whatever can refuse a restore without stopping etcd.
+fn check_restore(keeper: &Keeper, recovery: &Recovery) -> Result<(), Refusal> {
+    check_fresh(recovery)?;
+    check_lineage(keeper, recovery)?;
+    check_id(recovery)?;
+    let paths = &keeper.paths;
+    let snapshot = paths.snapshot_to_recover(&recovery.id);
+    let size = snapshot.metadata().map_err(files::at(&snapshot))?.len();
+    // etcdutl copies the snapshot.
+    disk::check_room(&paths.data, size)?;
+    let order = keeper.order.as_ref().ok_or(Refusal::NoOrder)?;
+    Ok(disk::fits_archive(paths, &order.member_name, keeper.args.archive_limit)?)
 }
 
 /// How long a quorum must have been missing to rule out an election.
@@ -135,23 +155,33 @@ pub(super) fn check_request(
     order: &Order,
     observed: &Observation,
 ) -> Result<(), Refusal> {
-    let known = known_lineage(&keeper.file.state, &recovery.from);
-    if recovery.lineage <= known {
-        return Err(Refusal::OldLineage { requested: recovery.lineage, known });
-    }
+    check_lineage(keeper, recovery)?;
     if order.cluster_id.is_none() && observed.identity.is_none() {
         return Err(Refusal::NeverAdded);
     }
     check_peers(recovery, observed)?;
-    let is_plain = |b: u8| b.is_ascii_alphanumeric() || b == b'-';
-    if !(1..=64).contains(&recovery.id.len()) || !recovery.id.bytes().all(is_plain) {
-        return Err(Refusal::InvalidId);
-    }
+    check_id(recovery)?;
     match &recovery.from {
         Source::Retire if retired(&keeper.file.state).is_some() => Err(Refusal::AlreadyFenced),
         Source::Snapshot | Source::Retire => Ok(()),
         Source::Survivor { member, .. } => check_survivor(keeper, member, order, observed),
     }
+}
+
+fn check_lineage(keeper: &Keeper, recovery: &Recovery) -> Result<(), Refusal> {
+    let known = known_lineage(&keeper.file.state, &recovery.from);
+    if recovery.lineage <= known {
+        return Err(Refusal::OldLineage { requested: recovery.lineage, known });
+    }
+    Ok(())
+}
+
+fn check_id(recovery: &Recovery) -> Result<(), Refusal> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
+    if !(1..=64).contains(&recovery.id.len()) || !recovery.id.bytes().all(is_plain) {
+        return Err(Refusal::InvalidId);
+    }
+    Ok(())
 }
 
 fn check_survivor(

@@ -23,7 +23,7 @@ const PROGRAM: &str = "kube-apiserver";
 const USUAL_MANIFEST: &str = "kube-apiserver.yaml";
 const DEFAULT_PORT: u16 = 6443;
 /// The kubelet waits up to five minutes before it starts a container that has crashed before.
-const START_TIMEOUT: Duration = Duration::from_secs(420);
+pub const START_TIMEOUT: Duration = Duration::from_secs(420);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL: Duration = Duration::from_millis(500);
 

@@ -11,7 +11,7 @@ mod stop;
 
 use std::path::{Path, PathBuf};
 
-pub use api_server::{ApiServer, ApiServerError, restart_api_servers};
+pub use api_server::{ApiServer, ApiServerError, START_TIMEOUT, restart_api_servers};
 pub use processes::{Process, Processes, network};
 pub use stop::{StillRunning, end_processes};
 

@@ -11,6 +11,7 @@ mod faults;
 mod killed;
 mod lifecycle;
 mod recovery;
+mod restore_checks;
 mod start_table;
 mod storage;
 mod upgrade;
