@@ -13,7 +13,7 @@ use crate::access::{Access, as_client, is_rejection};
 use crate::cluster::brief;
 use crate::local::{Machine, Program};
 
-const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
+pub(crate) const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 
 /// The flag that keeps the API server from an etcd that serves, and the error.
 pub(crate) async fn failure(

@@ -24,7 +24,8 @@ use crate::logs::last_run;
 
 /// etcd keeps so many of the files that it may open from its clients.
 const RESERVED_FILES: u64 = 150;
-const FILES: [&str; 6] = [
+/// etcd's flags that name its certificates and keys.
+pub(crate) const FILES: [&str; 6] = [
     "cert-file",
     "key-file",
     "trusted-ca-file",
@@ -45,11 +46,11 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
         node.may_serve = local.program.is_running;
         return node.faults.extend(unusable_configuration(&local.program, path, error));
     }
-    let own = facts.members.iter().find(|it| Some(it.listed.id) == node.member);
+    let own = facts.members.iter().find(|member| Some(member.listed.id) == node.member);
     let responds = own.is_some_and(|own| own.listed.health != EtcdHealth::Unknown);
     let has_quorum = facts.listing == Listing::Linearizable;
     let is_refusing =
-        matches!(facts.listing, Listing::Denied(_)) || own.is_some_and(|it| it.is_distrusted);
+        matches!(facts.listing, Listing::Denied(_)) || own.is_some_and(|own| own.is_distrusted);
     node.may_serve = responds
         || node.process.is_some()
             && (is_refusing || has_quorum && own.is_none() && local.owner.is_none());
@@ -66,6 +67,7 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
         }
         return;
     }
+    node.has_stored_no_space_alarm = has_no_space_alarm(&local.program.database());
     let log = last_run(log);
     let is_removed =
         has_quorum && local.owner.is_some() && own.is_none() || log.contains("permanently removed");
@@ -98,10 +100,22 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
     }
 }
 
+/// etcd stores its alarms, and raises them again at its next start.
+fn has_no_space_alarm(database: &Path) -> bool {
+    // Each key is an `etcdserverpb.AlarmMember`. Its last field is number 2, in which NOSPACE is 1.
+    const NO_SPACE: [u8; 2] = [2 << 3, 1];
+    let mut is_raised = false;
+    let note = |alarm: &[u8], _: &[u8]| {
+        is_raised |= alarm.ends_with(&NO_SPACE);
+        Ok(())
+    };
+    Db::open(database).and_then(|db| db.records::<DbError>(b"alarm", note)).is_ok() && is_raised
+}
+
 /// The files that its process has open, each with its link in `/proc`.
 fn open_files(machine: &Machine, local: &Local) -> Vec<(PathBuf, PathBuf)> {
     let links = local.program.process.map(|_| children(&machine.proc_of_etcd().join("fd")));
-    links.into_iter().flatten().filter_map(|it| Some((it.read_link().ok()?, it))).collect()
+    links.into_iter().flatten().filter_map(|link| Some((link.read_link().ok()?, link))).collect()
 }
 
 /// A defragmentation leaves a deleted file open for a moment too, but replaces it.
@@ -112,15 +126,17 @@ fn deleted_database(machine: &Machine, local: &Local) -> Option<String> {
 }
 
 fn too_many_connections(machine: &Machine, local: &Local) -> Option<Fault> {
-    let (proc, open) = (machine.proc_of_etcd(), open_files(machine, local));
+    let proc = machine.proc_of_etcd();
+    let open = open_files(machine, local);
     let limits = std::fs::read_to_string(proc.join("limits")).ok().filter(|_| !open.is_empty())?;
-    let line = limits.lines().find_map(|it| it.strip_prefix("Max open files"))?;
+    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
     let limit: u64 = line.split_whitespace().next()?.parse().ok()?;
     let urls = local.program.client_urls();
-    let ports = BTreeSet::from_iter(urls.iter().filter_map(|it| url::host_and_port(it)?.1));
-    let mut clients = Vec::from_iter(ports.into_iter().flat_map(|it| clients_of_port(&proc, it)));
+    let ports = BTreeSet::from_iter(urls.iter().filter_map(|url| url::host_and_port(url)?.1));
+    let mut clients =
+        Vec::from_iter(ports.into_iter().flat_map(|port| clients_of_port(&proc, port)));
     clients.sort_unstable();
-    let client = clients.chunk_by(|a, b| a == b).max_by_key(|it| it.len())?.first().copied();
+    let client = clients.chunk_by(|a, b| a == b).max_by_key(|same| same.len())?.first().copied();
     let is_full = open.len().min(clients.len()) as u64 + RESERVED_FILES >= limit;
     is_full.then_some(Fault::TooManyConnections { limit, client })
 }
@@ -132,7 +148,8 @@ fn missing_manifest(machine: &Machine, facts: &Facts) -> Option<Fault> {
     }
     let servers = machine.api_server.as_ref()?.list("etcd-servers");
     let is_missing = facts.members.is_empty() && !matches!(facts.listing, Listing::Denied(_));
-    (is_missing && servers.iter().all(|it| url::is_loopback(it))).then_some(Fault::MissingManifest)
+    (is_missing && servers.iter().all(|url| url::is_loopback(url)))
+        .then_some(Fault::MissingManifest)
 }
 
 /// An old container is no fault while an etcd responds, or while the control plane is elsewhere.
@@ -161,7 +178,8 @@ fn unusable_configuration(etcd: &Program, path: &str, error: &ConfigError) -> Op
 
 fn configuration(etcd: &Program) -> Option<Fault> {
     let listeners = [etcd.list("listen-peer-urls"), etcd.list("listen-client-urls")].concat();
-    let mut addresses = listeners.iter().filter_map(|it| url::address(it)).map(|it| it.ip());
+    let mut addresses =
+        listeners.iter().filter_map(|url| url::address(url)).map(|address| address.ip());
     if let Some(ip) = addresses.find(|ip| !has_address(*ip)) {
         return Some(Fault::MissingAddress(ip));
     }
@@ -175,24 +193,24 @@ fn configuration(etcd: &Program) -> Option<Fault> {
 
 /// As after a restore by root. Groups and ACLs are left to etcd's own error.
 fn no_access(machine: &Machine, local: &Local) -> Option<Fault> {
-    let user = local.program.user.as_ref().filter(|it| *it != "root")?;
+    let user = local.program.user.as_ref().filter(|user| *user != "root")?;
     let accounts = std::fs::read_to_string(machine.path("/etc/passwd")).unwrap_or_default();
     let id_in =
         |line: &str| line.strip_prefix(&format!("{user}:"))?.split(':').nth(1)?.parse().ok();
     let id: u32 =
-        user.parse().ok().or_else(|| accounts.lines().find_map(id_in)).filter(|it| *it != 0)?;
+        user.parse().ok().or_else(|| accounts.lines().find_map(id_in)).filter(|id| *id != 0)?;
     let lacks = |path: &Path, bits: u32| {
-        path.metadata().is_ok_and(|it| it.uid() != id && it.mode() & bits == 0)
+        path.metadata().is_ok_and(|file| file.uid() != id && file.mode() & bits == 0)
     };
     let dir = local.program.data_dir();
     let member = dir.path.join("member");
     let data = [dir.path.clone(), member.clone(), local.program.database()].into_iter();
     let mut data = data.chain(children(&member)).chain(children(&member.join("wal")));
     let mut keys = FILES.iter().filter_map(|flag| local.program.file(flag));
-    let file = if data.any(|it| lacks(&it, 0o022)) {
+    let file = if data.any(|path| lacks(&path, 0o022)) {
         dir
     } else {
-        keys.find(|it| lacks(&it.path, 0o044))?
+        keys.find(|key| lacks(&key.path, 0o044))?
     };
     Some(Fault::NoAccess { path: file.shown, user: user.clone() })
 }
@@ -209,7 +227,8 @@ fn is_failed_first_start(local: &Local) -> bool {
 }
 
 fn damaged_data(local: &Local) -> Option<String> {
-    let (dir, wal_dir) = (local.program.data_dir().path, local.program.wal_dir());
+    let dir = local.program.data_dir().path;
+    let wal_dir = local.program.wal_dir();
     match &local.data {
         // The log may be elsewhere.
         Some(DataDir::Damaged(Damage::DbWithoutWal)) if wal::owner(&wal_dir).is_ok() => {}

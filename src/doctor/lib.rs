@@ -33,7 +33,7 @@ pub use self::access::{Access, AccessError, Given};
 use self::cluster::Cluster;
 use self::local::{Local, Machine};
 pub use self::repair::{RepairError, Repairs, WORK_TIMEOUT};
-pub use self::salvage::{Console, SalvageError};
+pub use self::salvage::{Cause, Console, SalvageError};
 
 /// How long the members are watched, at the least and if they sync rarely.
 const WINDOW: std::ops::RangeInclusive<Duration> = Duration::from_secs(2)..=Duration::from_secs(5);
@@ -96,7 +96,7 @@ impl Doctor {
             match self.local().and_then(node::usage) {
                 Some(usage) => {
                     facts.space.top_consumer =
-                        usage.top_consumer(Share::bytes).map(|it| it.to_string());
+                        usage.top_consumer(Share::bytes).map(|top| top.to_string());
                     facts.has_history = Some(usage.total.old_bytes > usage.total.bytes() / 10);
                 }
                 None => facts.has_history = data::has_history(&self.cluster, &facts).await,
@@ -110,19 +110,20 @@ impl Doctor {
     pub async fn observe_again(&mut self, before: Facts, time: Duration) -> Facts {
         let mut now = self.cluster.observe(time..=time, &self.machine).await;
         for member in &mut now.members {
-            let mut earlier = before.members.iter().map(|it| &it.listed);
-            member.listed.is_slow = earlier.any(|it| it.id == member.listed.id && it.is_slow);
+            let mut earlier = before.members.iter().map(|old| &old.listed);
+            member.listed.is_slow = earlier.any(|old| old.id == member.listed.id && old.is_slow);
         }
-        let (databases, full) = (now.space.databases, now.space.full);
+        let databases = now.space.databases;
+        let full = now.space.full;
         now.space = etcd_operator_plan::Space { databases, full, ..before.space };
-        now.node = before.node.map(|it| Node { disk: self.local().and_then(node::disk), ..it });
+        now.node = before.node.map(|node| Node { disk: self.local().and_then(node::disk), ..node });
         now
     }
 
     /// What has the most live data, if this machine has the database.
     #[must_use]
     pub fn top_consumer(&self) -> Option<String> {
-        Some(node::usage(self.local()?)?.top_consumer(|it| it.live_bytes)?.to_string())
+        Some(node::usage(self.local()?)?.top_consumer(|share| share.live_bytes)?.to_string())
     }
 
     /// Carries out the planner's `Repair::Salvage`. The cluster is another one afterwards.
@@ -130,7 +131,7 @@ impl Doctor {
     /// # Errors
     /// When a step fails, or a partial result is not accepted. It can be run again.
     pub async fn salvage(&self, node: &Node, console: &dyn Console) -> Result<(), SalvageError> {
-        salvage::run(&self.machine, node, console).await
+        salvage::run(&self.machine, &self.cluster.access, node, console).await
     }
 
     /// The etcd on this machine, if it belongs to the cluster.

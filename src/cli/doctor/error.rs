@@ -14,7 +14,7 @@ pub(super) enum DoctorError {
     Access(#[from] AccessError),
     #[error("--endpoints names no member; leave it out for the etcd of this machine")]
     NoEndpoint,
-    #[error("the repair has stopped: {0}")]
+    #[error(transparent)]
     Salvage(#[from] SalvageError),
     #[error("--dead: there is no member {name}; the members are: {members}")]
     NoSuchMember { name: String, members: String },

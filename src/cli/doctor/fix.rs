@@ -11,7 +11,7 @@ use etcd_operator_doctor::{Console, Doctor, Repairs, WORK_TIMEOUT};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_plan::diagnosis::repair::refusal;
 use etcd_operator_plan::diagnosis::{Facts, Finding, Repair};
-use etcd_operator_salvage::Report;
+use etcd_operator_plan::sources::Consent;
 use etcd_operator_types::MemberId;
 
 use super::error::DoctorError;
@@ -42,11 +42,13 @@ impl FixFlags {
     pub(super) fn dead_members(&self, facts: &Facts) -> Result<Vec<MemberId>, DoctorError> {
         let find = |name: &String| {
             let all = facts.members.iter().map(|member| &member.listed);
-            let named = all.clone().filter(|it| it.name == *name || name.parse() == Ok(it.id));
+            let named =
+                all.clone().filter(|member| member.name == *name || name.parse() == Ok(member.id));
             let id = match *Vec::from_iter(named) {
                 [member] => member.id,
                 [] => {
-                    let members = Vec::from_iter(all.map(|it| facts.name(it.id))).join(", ");
+                    let members =
+                        Vec::from_iter(all.map(|member| facts.name(member.id))).join(", ");
                     return Err(DoctorError::NoSuchMember { name: name.clone(), members });
                 }
                 _ => return Err(DoctorError::Ambiguous(name.clone())),
@@ -63,7 +65,8 @@ impl FixFlags {
         facts: &Facts,
         findings: &[Finding],
     ) -> Result<bool, DoctorError> {
-        let repairs = BTreeSet::from_iter(findings.iter().filter_map(|it| it.repair.as_ref()));
+        let repairs =
+            BTreeSet::from_iter(findings.iter().filter_map(|finding| finding.repair.as_ref()));
         if let Some(node) = facts.node.as_ref().filter(|_| repairs.contains(&Repair::Salvage)) {
             errln!(
                 "\nPlan, for the etcd of {}:\n  {}",
@@ -85,11 +88,11 @@ impl FixFlags {
             Ok(_) => format!("Save and verify a snapshot in {}", self.snapshot_dir.display()),
             Err(why) => format!("Save NO snapshot, unless you name another --snapshot-dir: {why}"),
         });
-        let clients = facts.members.iter().filter_map(|it| doctor.client_of(it.listed.id));
-        let urls = Vec::from_iter(clients.map(|it| it.endpoint().to_owned()));
+        let clients = facts.members.iter().filter_map(|member| doctor.client_of(member.listed.id));
+        let urls = Vec::from_iter(clients.map(|client| client.endpoint().to_owned()));
         errln!("\nPlan, for the etcd at {}:", urls.join(", "));
-        for (number, step) in
-            (1..).zip(snapshot.into_iter().chain(repairs.iter().map(|it| it.describe(facts))))
+        for (number, step) in (1..)
+            .zip(snapshot.into_iter().chain(repairs.iter().map(|repair| repair.describe(facts))))
         {
             errln!("  {number}. {step}");
         }
@@ -121,8 +124,13 @@ impl Console for FixFlags {
         errln!("{}", printable(text));
     }
 
-    fn accepts(&self, _: &Report) -> bool {
-        self.accept_partial || !self.yes && confirm("Replace the data by this partial result?")
+    fn consents(&self) -> Vec<Consent> {
+        let yes = self.yes.then_some(Consent::Yes);
+        yes.into_iter().chain(self.accept_partial.then_some(Consent::AcceptPartial)).collect()
+    }
+
+    fn agrees(&self, question: &str) -> bool {
+        !self.yes && confirm(question)
     }
 }
 

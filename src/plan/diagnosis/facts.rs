@@ -289,6 +289,8 @@ pub struct Node {
     pub faults: Vec<Fault>,
     /// Whether its database was read and found intact, or why not. It is `None` if that was not tried.
     pub database: Option<Result<(), String>>,
+    /// Whether its etcd does not serve, and has the alarm NOSPACE in its database.
+    pub has_stored_no_space_alarm: bool,
     /// The files that should have a certificate, and from which none can be read.
     pub unread_certificates: Vec<String>,
     /// The last warning in its log that has an error.
@@ -353,14 +355,14 @@ impl Facts {
 
     /// The member of this machine.
     pub(super) fn own(&self) -> Option<&Member> {
-        self.members
-            .iter()
-            .find(|it| Some(it.listed.id) == self.node.as_ref().and_then(|it| it.member))
+        self.members.iter().find(|member| {
+            Some(member.listed.id) == self.node.as_ref().and_then(|node| node.member)
+        })
     }
 
     /// What this machine finds at a member's peer URL.
     pub(super) fn peer(&self, id: MemberId) -> Option<&Contact> {
-        self.contacts.iter().find(|it| it.role == Role::Peer(id))
+        self.contacts.iter().find(|contact| contact.role == Role::Peer(id))
     }
 
     /// A member's name, or its ID if it has none.

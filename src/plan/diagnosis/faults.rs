@@ -2,7 +2,9 @@
 
 use super::Severity::{Critical, Warning};
 use super::{Answer, identity, quorum};
-use super::{FIX, Facts, Fault, Finding, Listing, MANUAL, Node, Problem, Repair, Starter};
+use super::{
+    FIX, Facts, Fault, Finding, Listing, MANUAL, Node, Problem, QUORUM_LOST, Repair, Starter,
+};
 use crate::base::quorum::may_be_down;
 
 const SALVAGE: &str = "docs/damaged-data.md";
@@ -41,7 +43,8 @@ fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
 
 /// What was observed, and what to do.
 fn explain(facts: &Facts, node: &Node, fault: &Fault) -> (String, String) {
-    let (origin, (dir, _)) = (&node.origin, &node.directories);
+    let origin = &node.origin;
+    let (dir, _) = &node.directories;
     match fault {
         Fault::UnreadableManifest(why) => (
             format!("the kubelet cannot run etcd: {why}"),
@@ -127,17 +130,21 @@ fn stopped_container(name: &str, exit_code: i64, error: Option<&str>) -> (String
 
 fn remedy(error: &str) -> &'static str {
     match error.to_lowercase().as_str() {
-        it if it.contains("address already in use") => "find what uses the port with `ss -ltnp`",
-        it if it.contains("no space left") => {
+        text if text.contains("address already in use") => {
+            "find what uses the port with `ss -ltnp`"
+        }
+        text if text.contains("no space left") => {
             "free space; delete nothing in etcd's directory `member`"
         }
-        it if it.contains("permission denied") => "give that file to the user that etcd runs as",
-        it if it.contains("shadowed") || it.contains("conflicting environment") => {
+        text if text.contains("permission denied") => {
+            "give that file to the user that etcd runs as"
+        }
+        text if text.contains("shadowed") || text.contains("conflicting environment") => {
             "remove either that variable or that flag; a unit's variables are in its EnvironmentFile"
         }
         it if ["downgrade", "v2store", "storage version", "schema"]
             .iter()
-            .any(|word| it.contains(word)) =>
+            .any(|word| text.contains(word)) =>
         {
             "start the version of etcd that has run on this data before, and follow etcd's guide for \
              the upgrade or the downgrade"
@@ -148,7 +155,9 @@ fn remedy(error: &str) -> &'static str {
         text if text.contains("couldn't find local name") => {
             "give this member the same name in --name and in --initial-cluster"
         }
-        it if it.contains("flag") => "correct that flag; each minor version of etcd removes some",
+        text if text.contains("flag") => {
+            "correct that flag; each minor version of etcd removes some"
+        }
         _ => "this command knows no remedy for that; keep the data directory as it is",
     }
 }
@@ -224,7 +233,10 @@ fn replace(facts: &Facts, node: &Node) -> String {
         Starter::Keeper { .. } if others_serve(facts, node) => {
             "the operator replaces the member; see `kubectl etcd status`".into()
         }
-        Starter::Keeper { .. } => "keep the data, and see docs/runbooks/quorum-lost.md".into(),
+        Starter::Keeper { flags, .. } => format!(
+            "keep the data, and start the other members. If no quorum can come back, run \
+             `etcd-operator recover{flags}`; see {QUORUM_LOST}"
+        ),
         _ if others_serve(facts, node) => format!(
             "replace the member, because the others serve and have the data: see \
              {MANUAL}#replacing-a-member"
@@ -238,8 +250,8 @@ fn replace(facts: &Facts, node: &Node) -> String {
 
 /// Whether the files say that there is no other member, and no other etcd contradicts them.
 fn is_alone(facts: &Facts, node: &Node) -> bool {
-    let is_other = |it: &super::Contact| {
-        matches!(it.answer, Answer::Etcd(_)) && identity::foreign(facts, it).is_some()
+    let is_other = |contact: &super::Contact| {
+        matches!(contact.answer, Answer::Etcd(_)) && identity::foreign(facts, contact).is_some()
     };
     node.stored_members.max(facts.members.len()) == 1 && !facts.contacts.iter().any(is_other)
 }
@@ -276,20 +288,19 @@ fn mend(facts: &Facts, node: &Node) -> String {
 
 fn recover(flags: &str, others: &[String]) -> String {
     if others.is_empty() {
-        return format!("run `etcd-operator recover from-salvage{flags}`; see {SALVAGE}");
+        return format!("run `etcd-operator recover{flags}`; see {SALVAGE}");
     }
     format!(
-        "start the other members, which then replace this one. Only if they are damaged or gone too: \
-         on the node with the highest LAST TERM and LAST INDEX in `etcd-operator recover \
-         inspect{flags}`, run the command that is printed there, which here is `etcd-operator \
-         recover from-salvage{flags} --gone {}`. Before that, run `etcd-operator recover \
-         retire{flags}` on each other node that is on. See {SALVAGE}",
-        others.join(",")
+        "start the other members ({}), which then replace this one. Only if they are damaged or gone \
+         too, run `etcd-operator recover{flags}`, which shows what can be recovered, and asks; see \
+         {QUORUM_LOST}",
+        others.join(", ")
     )
 }
 
 fn steps(node: &Node) -> String {
-    let ((dir, wal), (name, peers)) = (&node.directories, &node.configured);
+    let (dir, wal) = &node.directories;
+    let (name, peers) = &node.configured;
     let cluster = Vec::from_iter(peers.iter().map(|url| format!("{name}={url}"))).join(",");
     let (read, moved) = match wal {
         Some(wal) => (format!(" --wal-dir {wal}"), format!(" && mv {wal} {wal}.damaged")),

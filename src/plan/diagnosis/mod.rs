@@ -119,6 +119,7 @@ const AFTER_ADDRESS_CHANGE: &str = "see `kubectl etcd status`; if the node's add
 
 /// The flags of the command stay the same, so that the repair is of the same etcd.
 const FIX: &str = "run this command again with `--fix`";
+const QUORUM_LOST: &str = "docs/runbooks/quorum-lost.md";
 const MANUAL: &str = "docs/doctor.md";
 
 /// All findings, the most urgent first.
@@ -133,7 +134,7 @@ pub fn diagnose(facts: &Facts) -> Vec<Finding> {
         space::findings,
     ];
     let mut all = Vec::from_iter(rules.iter().flat_map(|rule| rule(facts)));
-    let has = |problems: &[Problem]| all.iter().any(|it| problems.contains(&it.problem));
+    let has = |problems: &[Problem]| all.iter().any(|finding| problems.contains(&finding.problem));
     // A compaction or a defragmentation destroys what a salvage or a comparison needs.
     let is_in_doubt = has(&[Problem::DataDamaged, Problem::DataDiffers]);
     let is_split = has(&[Problem::Split]);

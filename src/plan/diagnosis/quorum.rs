@@ -4,12 +4,14 @@ use etcd_operator_types::quorum_of;
 
 use super::Severity::Critical;
 use super::members::is_out_of_sight;
-use super::{Answer, Facts, Fault, Finding, Listing, MANUAL, Member, Problem, identity};
+use super::{
+    Answer, Facts, Fault, Finding, Listing, MANUAL, Member, Problem, QUORUM_LOST, Starter, identity,
+};
 use crate::{EtcdHealth, ListedMember, Tolerance};
 
 pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding> {
     let Listing::Failed(why) = &facts.listing else { return None };
-    let voters = Vec::from_iter(facts.members.iter().filter(|it| !it.listed.is_learner));
+    let voters = Vec::from_iter(facts.members.iter().filter(|member| !member.listed.is_learner));
     let faults = facts.node.as_ref().map_or(&[][..], |node| &node.faults);
     if voters.is_empty() || voters.len() == 1 && !faults.is_empty() {
         return None;
@@ -22,27 +24,42 @@ pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding>
         let next = "look for an overloaded or stalled leader in its log, and run this again";
         return Some(Finding::new(Problem::Unreachable, Critical, evidence, next));
     }
-    let (count, needed) = (voters.len(), quorum_of(voters.len()));
-    let responding = voters.iter().filter(|it| it.listed.health != EtcdHealth::Unknown).count();
+    let count = voters.len();
+    let needed = quorum_of(voters.len());
+    let responding =
+        voters.iter().filter(|voter| voter.listed.health != EtcdHealth::Unknown).count();
     // The others may well serve, and only this machine's member is down.
-    if responding == 0 && voters.iter().filter(|it| it.is_distrusted).count() >= needed {
+    if responding == 0 && voters.iter().filter(|voter| voter.is_distrusted).count() >= needed {
         return None;
     }
     let mut evidence = format!("{responding} of {count} voters respond, and a quorum is {needed}");
     troubles(facts).iter().for_each(|(what, _)| evidence += &format!("; {what}"));
     evidence.extend(quotation(facts));
-    let page = if facts.is_managed { "runbooks/quorum-lost.md" } else { "doctor.md#a-lost-quorum" };
     let next = match way_back(facts, &voters) {
         Some(way) => way,
-        None if faults.iter().any(|it| matches!(it, Fault::Damaged(_))) => {
+        None if faults.iter().any(|fault| matches!(fault, Fault::Damaged(_))) => {
             "run this command on the other machines too, and see the finding above".into()
         }
         None => format!(
-            "{}. Remove no member and no data. If machines are gone for good, see docs/{page}",
-            advice_on_peers(facts)
+            "{}. Remove no member and no data. If machines are gone for good, {}",
+            advice_on_peers(facts),
+            last_resort(facts)
         ),
     };
     Some(Finding::new(Problem::QuorumLost, Critical, evidence, next))
+}
+
+/// What to do if no quorum can come back.
+fn last_resort(facts: &Facts) -> String {
+    match facts.node.as_ref().map(|node| &node.starter) {
+        Some(Starter::Keeper { flags, .. }) => {
+            format!("run `etcd-operator recover{flags}`; see {QUORUM_LOST}")
+        }
+        _ if facts.is_managed => {
+            format!("run `etcd-operator recover` on a node that is left; see {QUORUM_LOST}")
+        }
+        _ => format!("see {MANUAL}#a-lost-quorum"),
+    }
 }
 
 /// etcd's own words, if this machine's probes explain nothing.
@@ -74,7 +91,7 @@ pub(super) fn troubles(facts: &Facts) -> Vec<(String, String)> {
     if let Some(trouble) = changed_address(facts) {
         return vec![trouble];
     }
-    let voters = facts.members.iter().filter(|it| !it.listed.is_learner);
+    let voters = facts.members.iter().filter(|member| !member.listed.is_learner);
     voters.filter_map(|member| trouble(facts, member)).collect()
 }
 
@@ -98,7 +115,8 @@ fn changed_address(facts: &Facts) -> Option<(String, String)> {
 }
 
 fn trouble(facts: &Facts, member: &Member) -> Option<(String, String)> {
-    let (id, is_silent) = (member.listed.id, member.listed.health == EtcdHealth::Unknown);
+    let id = member.listed.id;
+    let is_silent = member.listed.health == EtcdHealth::Unknown;
     let name = match member.listed.name.as_str() {
         "" => format!("member {id}, which was added and has never started,"),
         name => name.to_owned(),
@@ -111,8 +129,9 @@ fn trouble(facts: &Facts, member: &Member) -> Option<(String, String)> {
         );
         return is_silent.then(|| (what, format!("run this command on the machine of {name}")));
     };
-    let (url, is_own) = (&contact.url, facts.own().is_some_and(|own| own.listed.id == id));
-    let is_stopped = is_own && facts.node.as_ref().is_some_and(|it| it.process.is_none());
+    let url = &contact.url;
+    let is_own = facts.own().is_some_and(|own| own.listed.id == id);
+    let is_stopped = is_own && facts.node.as_ref().is_some_and(|node| node.process.is_none());
     let (what, cure) = match &contact.answer {
         _ if is_stopped => return None,
         Answer::Etcd(_) => {
@@ -156,11 +175,13 @@ pub(super) fn advice_on_peers(facts: &Facts) -> String {
     cures.dedup();
     match (cures.is_empty(), facts.own()) {
         (false, _) => cures.join("; "),
-        (true, Some(own)) if facts.node.as_ref().is_some_and(|it| it.process.is_some()) => format!(
-            "this machine reaches its peers, so run this command on theirs: a firewall may keep \
+        (true, Some(own)) if facts.node.as_ref().is_some_and(|node| node.process.is_some()) => {
+            format!(
+                "this machine reaches its peers, so run this command on theirs: a firewall may keep \
              them from {}",
-            own.listed.peer_urls.join(",")
-        ),
+                own.listed.peer_urls.join(",")
+            )
+        }
         (true, _) => format!("run this command on the machine of each member; see {MANUAL}"),
     }
 }

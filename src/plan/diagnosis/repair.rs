@@ -78,7 +78,7 @@ impl Repair {
                 "{} the members that are full ({pause}){}. No key is deleted{}",
                 if *compacts { "Compact the old revisions, then defragment" } else { "Defragment" },
                 if facts.space.full.is_empty() { "" } else { ", and disarm the alarm" },
-                match facts.members.iter().any(|it| is_down(&it.listed)) {
+                match facts.members.iter().any(|member| is_down(&member.listed)) {
                     true => ". A voter is down, so reads may pause on all members",
                     false => "",
                 }
@@ -118,9 +118,9 @@ impl Repair {
         let plan = match self {
             Self::Salvage => return Action::Done,
             Self::UpdatePeerUrl { member, url } => {
-                return match find(member).filter(|it| !it.peer_urls.contains(url)) {
+                return match find(member).filter(|found| !found.peer_urls.contains(url)) {
                     // The rollback needs a quorum, perhaps without this member.
-                    Some(_) if listed.iter().any(|it| it.id != *member && is_down(it)) => {
+                    Some(_) if listed.iter().any(|other| other.id != *member && is_down(other)) => {
                         Action::Wait(HEALTHY)
                     }
                     Some(_) => Action::UpdatePeerUrl { member: *member, url: url.clone() },
@@ -137,17 +137,18 @@ impl Repair {
             }
             // It may still be defragmenting for a command that was interrupted.
             Self::FreeSpace { .. }
-                if facts.members.iter().any(|it| {
-                    is_down(&it.listed)
-                        && it.is_connected
-                        && it.listed.health == EtcdHealth::Unknown
+                if facts.members.iter().any(|member| {
+                    is_down(&member.listed)
+                        && member.is_connected
+                        && member.listed.health == EtcdHealth::Unknown
                 }) =>
             {
                 return Action::Wait("a voter that its peers reach to respond here");
             }
             Self::FreeSpace { compacts } => return free_space(facts, &listed, *compacts),
             Self::Defragment { members } => {
-                let is_done = |id: &MemberId| facts.space.defragmented.iter().any(|it| it.0 == *id);
+                let is_done =
+                    |id: &MemberId| facts.space.defragmented.iter().any(|done| done.0 == *id);
                 // etcd cannot defragment a learner.
                 let due = members.iter().filter(|id| !is_done(id)).filter_map(find);
                 let mut due = due.filter(|member| !member.is_learner).peekable();
@@ -168,9 +169,12 @@ fn free_space(facts: &Facts, listed: &[ListedMember], compacts: bool) -> Action 
     let space =
         Space { is_compacted: facts.space.is_compacted || !compacts, ..facts.space.clone() };
     let plan = nospace::repair(&space, listed, &[], facts.now);
-    let is_due = |it: &&ListedMember| {
-        let is_done = space.defragmented.iter().any(|(id, _)| *id == it.id);
-        is_healthy(it) && !it.is_learner && !is_done && space.of(it.id).is_some_and(would_shrink)
+    let is_due = |member: &&ListedMember| {
+        let is_done = space.defragmented.iter().any(|(id, _)| *id == member.id);
+        is_healthy(member)
+            && !member.is_learner
+            && !is_done
+            && space.of(member.id).is_some_and(would_shrink)
     };
     let due = listed.iter().filter(is_due);
     match plan {
@@ -185,10 +189,14 @@ fn free_space(facts: &Facts, listed: &[ListedMember], compacts: bool) -> Action 
 
 fn describe_salvage(facts: &Facts) -> String {
     let Some(node) = &facts.node else { return String::new() };
-    let is_due = node.faults.iter().any(|it| matches!(it, Fault::Damaged(_)));
-    match is_due || node.stopped_pods.iter().any(|it| it == "etcd") {
+    let is_due = node.faults.iter().any(|fault| matches!(fault, Fault::Damaged(_)));
+    let checks = match node.may_serve {
+        true => "Check the manifests, the kubelet and the space, and try the salvage on a copy",
+        false => "Check the manifests and the space",
+    };
+    match is_due || node.stopped_pods.iter().any(|pod| pod == "etcd") {
         true => format!(
-            "Stop etcd and the other control-plane pods, salvage {}, and keep its directory \
+            "{checks}. Stop etcd and the other control-plane pods, salvage {}, and keep its directory \
              `member` untouched under another name. Restore the result with a revision bump, start \
              the pods, and check that the API serves. If the result is partial, ask again",
             node.directories.0

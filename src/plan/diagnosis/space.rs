@@ -12,15 +12,18 @@ const NEAR_QUOTA_PERCENT: u64 = 80;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut all = alarms(&facts.space, &facts.corrupt, |id| facts.name(id));
-    for finding in
-        all.iter_mut().filter(|it| it.problem == Problem::NoSpace && facts.corrupt.is_empty())
+    for finding in all
+        .iter_mut()
+        .filter(|finding| finding.problem == Problem::NoSpace && facts.corrupt.is_empty())
     {
         let compacts = facts.space.databases.iter().any(|db| is_near(db.in_use, db));
         (finding.next, finding.repair) =
             (fix(facts, compacts), Some(Repair::FreeSpace { compacts }));
     }
     if all.is_empty() {
-        all.extend(near_quota(facts).or_else(|| unused_pages(facts)));
+        all.extend(
+            stored_alarm(facts).or_else(|| near_quota(facts)).or_else(|| unused_pages(facts)),
+        );
     }
     if facts.has_backup == Some(false) {
         let evidence = "no member has sent a snapshot since it started, and no backup was found";
@@ -63,6 +66,25 @@ pub(crate) fn alarms(
     all
 }
 
+/// The alarm in the database of an etcd that does not serve. It is outdated if a member responds
+/// without it.
+fn stored_alarm(facts: &Facts) -> Option<Finding> {
+    if !facts.node.as_ref()?.has_stored_no_space_alarm || !facts.space.databases.is_empty() {
+        return None;
+    }
+    let mut evidence = String::from(
+        "the database on this machine has the alarm NOSPACE, so etcd rejects writes once it starts",
+    );
+    if let Some(top) = &facts.space.top_consumer {
+        evidence += &format!(". The top consumer is {top}");
+    }
+    let next = format!(
+        "start etcd, and {FIX}. If it runs inside a program that exits on the alarm, first raise \
+         its quota above the size of the database; k3s takes --etcd-arg=quota-backend-bytes=BYTES"
+    );
+    Some(Finding::new(Problem::NoSpace, Critical, evidence, next))
+}
+
 fn fullest(space: &Space) -> Option<&Database> {
     space.databases.iter().max_by_key(|db| (percent(db.size, db.quota), db.size))
 }
@@ -72,7 +94,9 @@ fn percent(part: u64, whole: u64) -> u64 {
 }
 
 fn describe(space: &Space, db: &Database, name: &str) -> String {
-    let (size, in_use, quota) = (Bytes(db.size), Bytes(db.in_use), Bytes(db.quota));
+    let size = Bytes(db.size);
+    let in_use = Bytes(db.in_use);
+    let quota = Bytes(db.quota);
     let top = space.top_consumer.as_ref().map(|top| format!(". The top consumer is {top}"));
     format!(
         "the database of {name} has {size} of its quota of {quota}, and {in_use} are in use{}",
@@ -117,7 +141,9 @@ fn near_quota(facts: &Facts) -> Option<Finding> {
 fn unused_pages(facts: &Facts) -> Option<Finding> {
     let fragmented = facts.space.databases.iter().filter(|db| db.is_fragmented());
     let db = fragmented.max_by_key(|db| db.size - db.in_use)?;
-    let (unused, size, name) = (Bytes(db.size - db.in_use), Bytes(db.size), facts.name(db.member));
+    let unused = Bytes(db.size - db.in_use);
+    let size = Bytes(db.size);
+    let name = facts.name(db.member);
     let evidence = format!("{unused} of the {size} in the database of {name} are unused");
     let finding = Finding::new(Problem::UnusedPages, Warning, evidence, FIX);
     Some(when_healthy(facts, finding, defragment(facts, Database::is_fragmented)))

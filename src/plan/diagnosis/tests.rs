@@ -142,3 +142,39 @@ fn no_check_passes_without_its_own_observation() {
         [Check::Quorum, Check::Members, Check::Space]
     );
 }
+
+#[test]
+fn a_managed_node_without_a_quorum_is_sent_to_the_bare_recover() {
+    let mut facts = Facts { listing: Listing::Failed(String::new()), ..fragmented() };
+    facts.members.iter_mut().for_each(|member| member.listed.health = EtcdHealth::Unknown);
+    for others in [vec![], vec!["10.0.0.2:2379".to_owned()]] {
+        for faults in [vec![], vec![Fault::DataGone], vec![Fault::Damaged(String::new())]] {
+            let starter = Starter::Keeper { flags: " --cluster a".into(), others: others.clone() };
+            facts.node = Some(Node { starter, faults, ..Node::default() });
+            let advice = &diagnose(&facts)[0].next;
+            assert!(advice.contains("`etcd-operator recover --cluster a`"), "{advice}");
+        }
+    }
+}
+
+#[test]
+fn a_repair_ends_when_an_obstacle_appears_between_its_steps() {
+    let refusal = |repair: &Repair, facts: Facts| match repair.next(&facts) {
+        Action::Refuse(why) => why,
+        action => panic!("{action:?}"),
+    };
+    let defragment = Repair::Defragment { members: vec![MemberId(2)] };
+    let managed = Facts { is_managed: true, ..fragmented() };
+    assert_eq!(refusal(&defragment, managed), LEFT_TO_OPERATOR);
+    let corrupt = Facts { corrupt: vec![MemberId(3)], ..fragmented() };
+    assert!(refusal(&defragment, corrupt).contains("CORRUPT"));
+
+    let remove = Repair::Remove { member: MemberId(3) };
+    let mut facts = fragmented();
+    assert!(refusal(&remove, facts.clone()).contains("it responds"));
+    facts.members[1].listed.health = EtcdHealth::Unknown;
+    facts.members[2].listed.health = EtcdHealth::Unknown;
+    assert!(refusal(&remove, facts.clone()).contains("no quorum without it"));
+    facts.members[2].is_distrusted = true;
+    assert!(refusal(&remove, facts).contains("something responds"));
+}

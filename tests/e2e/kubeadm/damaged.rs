@@ -32,25 +32,28 @@ fn cut(fixture: &Fixture, node: &Node, round: usize, is_lost: fn(usize, &[u8]) -
 }
 
 fn has_a_marker(_: usize, page: &[u8]) -> bool {
-    page.windows(7).any(|it| it == b"marker-")
+    page.windows(7).any(|bytes| bytes == b"marker-")
 }
 
 fn assert_has_markers(fixture: &Fixture, rounds: usize) {
     let names =
         fixture.bed.kubectl(&["get", "configmaps", "-n", "kube-system", "-o", "name"]).unwrap();
-    let found = BTreeSet::from_iter(names.lines().filter(|it| it.contains("/marker-")));
+    let found = BTreeSet::from_iter(names.lines().filter(|name| name.contains("/marker-")));
     assert_eq!(found.len(), rounds * MARKERS, "{found:?}");
     create_marker(fixture, &format!("afterwards-{rounds}"));
 }
 
 fn says((code, text): (i32, String), expected: i32, phrases: &[&str]) -> String {
-    assert!(code == expected && phrases.iter().all(|it| text.contains(it)), "{phrases:?}: {text}");
+    assert!(
+        code == expected && phrases.iter().all(|phrase| text.contains(phrase)),
+        "{phrases:?}: {text}"
+    );
     text
 }
 
 fn kept(fixture: &Fixture, node: &Node) -> Vec<String> {
     let all = fixture.files(node, "var/lib/etcd");
-    all.into_iter().filter(|it| it.starts_with("member.damaged-")).collect()
+    all.into_iter().filter(|name| name.starts_with("member.damaged-")).collect()
 }
 
 #[test]
@@ -98,7 +101,8 @@ fn doctor_brings_back_stock_kubeadm_also_when_it_is_interrupted() {
 /// Zeroes each page that has this text.
 fn destroy(db: &Path, text: &[u8]) {
     let mut bytes = fs::read(db).unwrap();
-    let pages = bytes.chunks_mut(PAGE).filter(|page| page.windows(text.len()).any(|it| it == text));
+    let pages =
+        bytes.chunks_mut(PAGE).filter(|page| page.windows(text.len()).any(|bytes| bytes == text));
     pages.for_each(|page| page.fill(0));
     fs::write(db, bytes).unwrap();
 }
@@ -120,19 +124,10 @@ fn under_the_operator_etcd_is_not_started_and_the_printed_command_recovers() {
 
     let advice = says(doctor(node, &fixture, &["--fix", "--yes"]), 3, &["is damaged"]);
     assert!(fs::read(&db).unwrap() == damaged, "etcd has written to the damaged file");
-    let command =
-        advice.split('`').find_map(|it| it.strip_prefix("etcd-operator recover ")).unwrap();
-    let output = node::inside(node)
-        .unwrap()
-        .args([OPERATOR, "recover"])
-        .args(command.split(' '))
-        .output()
-        .unwrap();
-    says(
-        (output.status.code().unwrap(), text_of(&output)),
-        0,
-        &["complete up to", "from the backup"],
-    );
+    assert!(advice.contains("`etcd-operator recover`"), "{advice}");
+    let output = node::inside(node).unwrap().args([OPERATOR, "recover", "--yes"]).output().unwrap();
+    let serves = ["etcd is serving", "The API server on this node serves"];
+    says((output.status.code().unwrap(), text_of(&output)), 0, &serves);
     println!("{}", text_of(&output));
     fixture.until_api_servers_are_ready();
     assert_has_markers(&fixture, 1);

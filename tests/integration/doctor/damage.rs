@@ -7,10 +7,29 @@ use etcd_operator_etcd::db::{Db, DbError, Writer};
 
 use super::harness::{Cluster, Member, Report};
 
-fn written(member: &Member) -> Vec<(Vec<u8>, i64)> {
+/// Writes 300 keys, and returns them with their revisions.
+pub fn written(member: &Member) -> Vec<(Vec<u8>, i64)> {
     member.put_all((0..300).map(|n| format!("key/{n}")), 400);
     member.etcdctl(&["defrag"]);
     member.keys()
+}
+
+/// Stops the member, and leaves only the last 4 of those keys in its database. etcd starts on that.
+pub fn lose_old_records(member: &mut Member) {
+    let db = member.root.join("data/member/snap/db");
+    member.stop();
+    let old = Db::open(&db).unwrap();
+    fs::remove_file(&db).unwrap();
+    let mut new = Writer::new(File::create_new(&db).unwrap()).unwrap();
+    for bucket in old.buckets().unwrap() {
+        let mut skipped = if bucket == b"key" { 0..296 } else { 0..0 };
+        let mut copy = |name: &[u8], value: &[u8]| {
+            if skipped.next().is_none() { new.put(name, value) } else { Ok(()) }
+        };
+        old.records::<DbError>(&bucket, |name, value| Ok(copy(name, value)?)).unwrap();
+        new.end_bucket(&bucket).unwrap();
+    }
+    new.finish_database().unwrap();
 }
 
 /// Runs the commands of the advice. Those of systemd are the harness's own.
@@ -31,20 +50,8 @@ fn follow(member: &mut Member, report: &Report) {
 fn an_etcd_that_serves_a_few_of_its_keys_is_stopped_and_salvaged() {
     let mut cluster = Cluster::start(1, &[]);
     let member = &mut cluster.members[0];
-    let (keys, db) = (written(member), member.root.join("data/member/snap/db"));
-    member.stop();
-    let old = Db::open(&db).unwrap();
-    fs::remove_file(&db).unwrap();
-    let mut new = Writer::new(File::create_new(&db).unwrap()).unwrap();
-    for bucket in old.buckets().unwrap() {
-        let mut skipped = if bucket == b"key" { 0..296 } else { 0..0 };
-        let mut copy = |name: &[u8], value: &[u8]| {
-            if skipped.next().is_none() { new.put(name, value) } else { Ok(()) }
-        };
-        old.records::<DbError>(&bucket, |name, value| Ok(copy(name, value)?)).unwrap();
-        new.end_bucket(&bucket).unwrap();
-    }
-    new.finish_database().unwrap();
+    let keys = written(member);
+    lose_old_records(member);
     member.write_unit();
     member.start();
     member.etcdctl(&["get", "any"]);

@@ -93,10 +93,15 @@ impl Member {
         command
     }
 
-    /// Writes the unit that would start it. Its paths are the same with and without `--root`.
+    /// Writes the unit that would start it.
     pub fn write_unit(&self) {
         let unit = format!("[Service]\nExecStart=/usr/bin/etcd {}\n", self.flags.join(" "));
         self.write("etc/systemd/system/etcd.service", &unit);
+        self.mirror_paths();
+    }
+
+    /// Makes its paths the same with and without `--root`.
+    pub fn mirror_paths(&self) {
         let inside = self.root.join(self.root.strip_prefix("/").unwrap());
         fs::create_dir_all(inside.parent().unwrap()).unwrap();
         std::os::unix::fs::symlink(&self.root, inside).unwrap();
@@ -163,6 +168,10 @@ impl Member {
         wait_for("etcd's exit", String::new, || self.process.as_mut()?.try_wait().unwrap());
         self.stop();
         fs::read_to_string(self.root.join("log")).unwrap()
+    }
+
+    pub fn is_running(&mut self) -> bool {
+        self.process.as_mut().is_some_and(|process| process.try_wait().unwrap().is_none())
     }
 
     pub fn pid(&self) -> u32 {

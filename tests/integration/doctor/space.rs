@@ -97,3 +97,17 @@ fn after_the_quota_was_raised_the_alarm_is_only_disarmed() {
     assert!(!report.has(&[]).says(&["Disarming"]).text.contains("Defragment"), "{}", report.text);
     member.etcdctl(&["get", "key", "--rev=2"]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_alarm_of_a_stopped_etcd_is_read_from_its_database() {
+    let mut cluster = Cluster::start(1, &["--quota-backend-bytes=4000000"]);
+    let member = &mut cluster.members[0];
+    member.put_all(reports(999), 100_000);
+    // This commits the alarm to the file.
+    member.etcdctl(&["defrag"]);
+    member.stop();
+    member.write_unit();
+    let report = member.doctor(&["--fix", "--yes"]);
+    report.has(&["NotRunning", "NoSpace"]).says(&["policyreports", "quota-backend-bytes"]);
+}

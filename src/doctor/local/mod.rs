@@ -1,6 +1,8 @@
 //! Finds the etcd and the API server of this machine: among its processes, or else in the files that
 //! would start them.
 
+mod program;
+
 use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
@@ -18,11 +20,11 @@ use etcd_operator_types::{EtcdVersion, url};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::Value;
 
-use crate::config::{self, ConfigError};
+use self::program::CLIENT_PORT;
+pub(crate) use self::program::{File, Program};
 use crate::unit;
 
 const OPERATOR_ROOT: &str = "/var/lib/etcd-operator";
-const CLIENT_PORT: u16 = 2379;
 /// Where a repair keeps the manifests of the pods that it has stopped.
 pub(crate) const STOPPED_PODS: &str = "/etc/kubernetes/stopped-by-doctor";
 pub(crate) const CONTROL_PLANE: [&str; 4] =
@@ -73,42 +75,6 @@ pub(crate) enum Runner {
     Other,
 }
 
-/// A program's configuration.
-pub(crate) struct Program {
-    /// Where it was found.
-    pub(crate) origin: String,
-    pub(crate) is_running: bool,
-    /// The ID of its process.
-    pub(crate) process: Option<u32>,
-    /// The user that its unit or its pod names.
-    pub(crate) user: Option<String>,
-    arguments: Arguments,
-    environment: BTreeMap<String, String>,
-    /// The content of `--config-file`, which replaces the flags and the environment.
-    config: Option<Value>,
-    /// That file's path, and why its content is unknown.
-    pub(crate) config_error: Option<(String, ConfigError)>,
-    /// The pod that it was found in, whose paths differ from the machine's.
-    pod: Option<Manifest>,
-    /// Where its absolute and its relative paths start.
-    root: PathBuf,
-    working_dir: PathBuf,
-}
-
-/// A file that a flag names.
-pub(crate) struct File {
-    /// Its path for messages.
-    pub(crate) shown: String,
-    /// The path at which this process reaches it.
-    pub(crate) path: PathBuf,
-}
-
-impl File {
-    pub(crate) fn join(&self, name: &str) -> Self {
-        Self { shown: format!("{}/{name}", self.shown), path: self.path.join(name) }
-    }
-}
-
 /// A static pod manifest that cannot be read.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}: {1}")]
@@ -129,7 +95,7 @@ impl Machine {
         let Processes { own: processes, nodes_in_containers } = machine.processes();
         machine.nodes_in_containers = nodes_in_containers;
         let kubeadms = machine.static_pod("etcd.yaml");
-        let named = |name: &'static str| processes.iter().filter(move |it| it.is(name));
+        let named = |name: &'static str| processes.iter().filter(move |process| process.is(name));
         machine.has_kubelet = named("kubelet").next().is_some();
         // An API server in a network of its own is that of a hosted cluster.
         let api_server = named("kube-apiserver").find(|process| !process.has_own_network());
@@ -138,41 +104,43 @@ impl Machine {
             .or_else(|| machine.static_pod("kube-apiserver.yaml").ok()?);
         let kubeadms =
             kubeadms.unwrap_or_else(|why| machine.unreadable.replace(why.to_string()).and(None));
-        let manifest = kubeadms.as_ref().and_then(|it| it.pod.as_ref());
+        let manifest = kubeadms.as_ref().and_then(|etcd| etcd.pod.as_ref());
         machine.is_kubeadms = manifest.is_some_and(Manifest::is_kubeadms);
         let has_stand_in = manifest.is_some_and(Manifest::is_stand_in);
 
         let units =
             UNITS.into_iter().filter_map(|name| Some((machine.unit(name)?, Runner::Unit(name))));
         let units = Vec::from_iter(units);
-        let of_manifest = kubeadms.as_ref().map(|it| it.origin.clone());
-        let runner =
-            |process: &Process| match processes.iter().find(|it| Some(it.id) == process.parent) {
-                Some(parent) if parent.words.get(1).is_some_and(|it| it == "keeper") => {
-                    Runner::Keeper(machine.path(Program::of(parent).get("dir").unwrap_or_default()))
+        let of_manifest = kubeadms.as_ref().map(|etcd| etcd.origin.clone());
+        let runner = |process: &Process| match processes
+            .iter()
+            .find(|other| Some(other.id) == process.parent)
+        {
+            Some(parent) if parent.words.get(1).is_some_and(|word| word == "keeper") => {
+                Runner::Keeper(machine.path(Program::of(parent).get("dir").unwrap_or_default()))
+            }
+            _ => {
+                let etcd = Program::of(process);
+                let dir = etcd.data_dir().shown;
+                let is_its = |pod: &&Program| {
+                    ["name", "data-dir"].into_iter().all(|flag| pod.get(flag) == etcd.get(flag))
+                };
+                match (
+                    kubeadms.as_ref().filter(is_its),
+                    units.iter().find(|(unit, _)| unit.data_dir().shown == dir),
+                ) {
+                    (Some(pod), _) => Runner::Kubelet(pod.origin.clone()),
+                    (None, Some((_, Runner::Unit(name)))) => Runner::Unit(name),
+                    (None, _) => Runner::Other,
                 }
-                _ => {
-                    let etcd = Program::of(process);
-                    let dir = etcd.data_dir().shown;
-                    let is_its = |pod: &&Program| {
-                        ["name", "data-dir"].into_iter().all(|flag| pod.get(flag) == etcd.get(flag))
-                    };
-                    match (
-                        kubeadms.as_ref().filter(is_its),
-                        units.iter().find(|(it, _)| it.data_dir().shown == dir),
-                    ) {
-                        (Some(pod), _) => Runner::Kubelet(pod.origin.clone()),
-                        (None, Some((_, Runner::Unit(name)))) => Runner::Unit(name),
-                        (None, _) => Runner::Other,
-                    }
-                }
-            };
+            }
+        };
         // On a control-plane node, only the API server's etcd is meant. An application's has a
         // network of its own, and a unit may be left from before etcd moved to other machines.
         let servers = machine.api_server.as_ref().filter(|_| port.is_none());
         let servers = servers.map(|server| server.list("etcd-servers"));
         let of_node = network(&machine.path("/proc/1")).filter(|_| servers.is_some());
-        let is_meant = |it: &&Process| of_node.is_none() || network(&it.dir) == of_node;
+        let is_meant = |process: &&Process| of_node.is_none() || network(&process.dir) == of_node;
         let is_used = |unit: &Program| {
             let is_its = |url: &String| url::is_loopback(url) || unit.client_urls().contains(url);
             servers.as_ref().is_none_or(|urls| urls.iter().any(is_its))
@@ -195,7 +163,8 @@ impl Machine {
             .filter_map(|(unit, file)| Some((machine.configured_by(file)?, Runner::Unit(unit))));
         all.extend(units.into_iter().chain(of_rancher).filter(|(unit, _)| is_used(unit)));
         let port = port.unwrap_or(CLIENT_PORT);
-        let best = all.into_iter().min_by_key(|(it, _)| (!it.listens_on(port), !it.is_running));
+        let best =
+            all.into_iter().min_by_key(|(etcd, _)| (!etcd.listens_on(port), !etcd.is_running));
         machine.etcd = best.map(|(program, runner)| {
             let data = wal::classify_shared(&program.data_dir().path).ok();
             let stored = Db::open(&program.database()).and_then(|mut db| db.members());
@@ -216,7 +185,7 @@ impl Machine {
 
     /// The directory in `/proc` through which the sockets of its etcd are seen.
     pub(crate) fn proc_of_etcd(&self) -> PathBuf {
-        let process = self.etcd.as_ref().and_then(|it| it.program.process);
+        let process = self.etcd.as_ref().and_then(|etcd| etcd.program.process);
         self.path(process.map_or("/proc".into(), |id| format!("/proc/{id}")))
     }
 
@@ -228,28 +197,26 @@ impl Machine {
     /// Lets this thread see the addresses that an etcd in a container sees. Returns whether it has
     /// moved.
     pub(crate) fn enter_network_of_etcd(&self) -> bool {
-        let enter = |it: std::fs::File| {
-            move_into_link_name_space(it.as_fd(), Some(LinkNameSpaceType::Network))
+        let enter = |namespace: std::fs::File| {
+            move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))
         };
         self.is_in_other_network()
             && std::fs::File::open(self.proc_of_etcd().join("ns/net"))
-                .is_ok_and(|it| enter(it).is_ok())
+                .is_ok_and(|namespace| enter(namespace).is_ok())
     }
 
-    /// The directories in `/proc` of a control-plane program, in the machine's own network.
-    pub(crate) fn processes_of(&self, name: &str) -> Vec<PathBuf> {
-        let of_node = network(&self.path("/proc/1"));
-        let is_meant = |it: &Process| {
-            it.is(name)
-                && network(&it.dir) == of_node
-                && (name != "etcd" || Program::of(it).listens_on(self.client_port()))
-        };
-        self.processes().own.into_iter().filter(is_meant).map(|process| process.dir).collect()
+    /// The processes of a control-plane program, in the machine's own network.
+    pub(crate) fn processes_of(&self, name: &str) -> Vec<Process> {
+        let mut processes = self.processes().on_host_network(name);
+        if name == "etcd" {
+            processes.retain(|process| Program::of(process).listens_on(self.client_port()));
+        }
+        processes
     }
 
     fn client_port(&self) -> u16 {
-        let urls = self.etcd.iter().flat_map(|it| it.program.client_urls());
-        urls.filter_map(|it| url::host_and_port(&it)?.1).next().unwrap_or(CLIENT_PORT)
+        let urls = self.etcd.iter().flat_map(|etcd| etcd.program.client_urls());
+        urls.filter_map(|url| url::host_and_port(&url)?.1).next().unwrap_or(CLIENT_PORT)
     }
 
     /// The pods that a repair has stopped, and that nobody has started since.
@@ -277,7 +244,8 @@ impl Machine {
 
     /// The directories of the clusters in which the operator has had this node.
     pub(crate) fn clusters(&self) -> Vec<Paths> {
-        let (root, data) = (self.path(OPERATOR_ROOT), self.path("/var/lib/etcd"));
+        let root = self.path(OPERATOR_ROOT);
+        let data = self.path("/var/lib/etcd");
         let paths = |dir: PathBuf| {
             let name = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
             Some(Paths::find(&root, &data, &name(dir.parent()?)?, &name(&dir)?))
@@ -286,7 +254,8 @@ impl Machine {
     }
 
     fn program(&self, origin: String, arguments: Arguments) -> Program {
-        let (root, working_dir) = (self.root.clone(), self.root.clone());
+        let root = self.root.clone();
+        let working_dir = self.root.clone();
         let environment = BTreeMap::new();
         Program {
             origin,
@@ -306,7 +275,7 @@ impl Machine {
     pub(crate) fn static_pod(&self, name: &str) -> Result<Option<Program>, BadManifest> {
         let mut files =
             [STATIC_PODS, STOPPED_PODS, RKE2_PODS].map(|dir| format!("{dir}/{name}")).into_iter();
-        let Some(shown) = files.find(|it| self.path(it).exists()) else { return Ok(None) };
+        let Some(shown) = files.find(|file| self.path(file).exists()) else { return Ok(None) };
         let pod =
             Manifest::read(&self.path(&shown)).map_err(|why| BadManifest(shown.clone(), why))?;
         let program = |pod| Program {
@@ -329,7 +298,8 @@ impl Machine {
         let pod = self.static_pod(&format!("etcd-{}.yaml", paths.dir.file_name()?.display()));
         let data = pod.ok().flatten().and_then(|pod| pod.get("data")).map(PathBuf::from);
         let seen = Paths::of(on_machine(&paths.dir)?, data.or_else(|| on_machine(&paths.data))?);
-        let (version, start) = (EtcdVersion::new(3, 6, 0), Start::Data(InitialCheck::Off));
+        let version = EtcdVersion::new(3, 6, 0);
+        let start = Start::Data(InitialCheck::Off);
         let flags = render::flags(&order, &seen, &version, &start).ok()?;
         let arguments = Arguments::new(flags.iter().map(String::as_str));
         Some((
@@ -357,133 +327,8 @@ impl Machine {
         Some(program.with_config())
     }
 
-    fn processes(&self) -> Processes {
+    pub(crate) fn processes(&self) -> Processes {
         Processes::of_machine(&self.root)
-    }
-}
-
-impl Program {
-    /// Its files are reached through `/proc`, whichever container it runs in.
-    fn of(process: &Process) -> Self {
-        let program = Self {
-            origin: format!("process {}", process.id),
-            is_running: true,
-            process: Some(process.id),
-            user: None,
-            arguments: process.arguments(),
-            environment: process.environment(),
-            config: None,
-            config_error: None,
-            pod: None,
-            root: process.dir.join("root"),
-            working_dir: process.dir.join("cwd"),
-        };
-        program.with_config()
-    }
-
-    /// The etcd in a process of another name, if its settings are found. A renamed binary has etcd's
-    /// flags, and k3s writes a configuration file into the data directory.
-    fn inside(process: &Process) -> Option<Self> {
-        let data_dir = process.open_data_dir()?;
-        let flag = format!("--config-file={}", data_dir.join("config").display());
-        let arguments = Arguments::new([flag.as_str()]);
-        let by_file = Self { arguments, config: None, config_error: None, ..Self::of(process) };
-        let is_etcds = |program: &Self| {
-            program.get("listen-client-urls").is_some() && program.database().exists()
-        };
-        [Self::of(process), by_file.with_config()].into_iter().find(is_etcds)
-    }
-
-    fn with_config(mut self) -> Self {
-        let Some(file) = self.file("config-file") else { return self };
-        match config::read(&file.path) {
-            Ok(settings) => self.config = Some(settings),
-            Err(error) => self.config_error = Some((file.shown, error)),
-        }
-        self
-    }
-
-    /// The value of a flag, wherever it is set.
-    pub(crate) fn get(&self, flag: &str) -> Option<String> {
-        let value = match (&self.config, &self.pod) {
-            (Some(config), _) => config::value(config, flag),
-            (None, Some(pod)) => pod.value(flag),
-            (None, None) => (self.arguments.get(flag).map(str::to_owned))
-                .or_else(|| self.environment.get(&Arguments::variable(flag)).cloned()),
-        };
-        value.filter(|value| !value.is_empty())
-    }
-
-    /// The items of a flag's comma-separated value.
-    pub(crate) fn list(&self, flag: &str) -> Vec<String> {
-        self.get(flag).iter().flat_map(|it| it.split(',')).map(|it| it.trim().to_owned()).collect()
-    }
-
-    pub(crate) fn file(&self, flag: &str) -> Option<File> {
-        self.get(flag).map(|path| self.resolve(path.as_ref()))
-    }
-
-    pub(crate) fn resolve(&self, written: &Path) -> File {
-        let on_machine = self.pod.as_ref().and_then(|pod| pod.on_node(written));
-        let shown = on_machine.as_deref().unwrap_or(written);
-        let path = shown
-            .strip_prefix("/")
-            .map_or_else(|_| self.working_dir.join(shown), |it| self.root.join(it));
-        File { shown: shown.display().to_string(), path }
-    }
-
-    /// Whether a flag without a value is set.
-    pub(crate) fn is_set(&self, flag: &str) -> bool {
-        self.get(flag).is_some_and(|it| it.eq_ignore_ascii_case("true") || it == "1")
-    }
-
-    /// The file that a variable of its environment names.
-    pub(crate) fn variable(&self, name: &str) -> Option<File> {
-        self.environment.get(name).map(|path| self.resolve(path.as_ref()))
-    }
-
-    pub(crate) fn name(&self) -> String {
-        self.get("name").unwrap_or_else(|| "default".into())
-    }
-
-    pub(crate) fn wal_dir(&self) -> PathBuf {
-        self.file("wal-dir").unwrap_or_else(|| self.data_dir().join("member/wal")).path
-    }
-
-    pub(crate) fn data_dir(&self) -> File {
-        let default = || format!("{}.etcd", self.name());
-        self.resolve(self.get("data-dir").unwrap_or_else(default).as_ref())
-    }
-
-    pub(crate) fn database(&self) -> PathBuf {
-        self.data_dir().path.join("member/snap/db")
-    }
-
-    /// The URLs at which it may serve clients. Those on which it listens come first, because one that
-    /// it advertises may lead to another etcd.
-    pub(crate) fn client_urls(&self) -> Vec<String> {
-        let mut urls = self.reachable(&["listen-client-urls"]);
-        urls.extend(urls.is_empty().then(|| format!("http://localhost:{CLIENT_PORT}")));
-        let advertised = self.reachable(&["advertise-client-urls"]).into_iter();
-        let others = Vec::from_iter(advertised.filter(|it| !urls.contains(it)));
-        [urls, others].concat()
-    }
-
-    /// The URLs at which it may serve its metrics, apart from those for gRPC.
-    pub(crate) fn metrics_urls(&self) -> Vec<String> {
-        self.reachable(&["listen-metrics-urls", "listen-client-http-urls"])
-    }
-
-    fn reachable(&self, flags: &[&str]) -> Vec<String> {
-        let on_loopback =
-            |url: String| url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:");
-        flags.iter().flat_map(|flag| self.list(flag)).map(on_loopback).collect()
-    }
-
-    pub(crate) fn listens_on(&self, port: u16) -> bool {
-        let urls = self.reachable(&["listen-client-urls"]);
-        let has_it = |it: &String| url::host_and_port(it).is_some_and(|it| it.1 == Some(port));
-        urls.iter().any(has_it) || urls.is_empty() && port == CLIENT_PORT
     }
 }
 

@@ -1,0 +1,50 @@
+//! Decides whether the result of a salvage may replace the data, by the planner's rule for all sources.
+
+use etcd_operator_plan::sources::{Condition, Consent, History, Kind, Others, Source, choose};
+use etcd_operator_salvage::Report;
+
+use super::error::Cause;
+
+/// The administrator.
+pub trait Console {
+    /// Shows a line.
+    fn say(&self, text: &str);
+    /// What the command's flags accept.
+    fn consents(&self) -> Vec<Consent>;
+    /// Whether the answer to a question is yes. It is no if the command must not ask.
+    fn agrees(&self, question: &str) -> bool;
+}
+
+/// What the administrator has accepted so far. An answer about the copy counts for the data itself,
+/// so that the question is not repeated while the API is down.
+pub(super) struct Consents<'a> {
+    console: &'a dyn Console,
+    given: Vec<Consent>,
+}
+
+impl<'a> Consents<'a> {
+    pub(super) fn new(console: &'a dyn Console) -> Self {
+        Self { console, given: console.consents() }
+    }
+
+    /// Asks if the result may lose something that has not been accepted.
+    pub(super) fn require(&mut self, report: &Report) -> Result<(), Cause> {
+        let source = Source {
+            kind: Kind::Salvage,
+            history: History::Current,
+            condition: if report.complete { Condition::Complete } else { Condition::Partial },
+            revision: report.revision,
+            time: None,
+        };
+        // The checks have shown that there is no other member.
+        let choice = choose(&[source], Others::HaveNothingMore).ok_or(Cause::NotAccepted)?;
+        if choice.without_consent(&self.given).is_empty() {
+            return Ok(());
+        }
+        if !self.console.agrees("Replace the data by this partial result?") {
+            return Err(Cause::NotAccepted);
+        }
+        self.given.push(Consent::Answer);
+        Ok(())
+    }
+}
