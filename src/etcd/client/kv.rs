@@ -83,6 +83,22 @@ impl EtcdClient {
         }
     }
 
+    /// The keys with a prefix and their values, at a revision. All of them come in one response.
+    ///
+    /// # Errors
+    /// As for [`Self::keys`].
+    pub async fn entries(
+        &self,
+        prefix: &str,
+        revision: i64,
+        timeout: Duration,
+    ) -> Result<Vec<(Vec<u8>, Vec<u8>)>, EtcdError> {
+        let mut client = self.client.kv_client().max_decoding_message_size(usize::MAX);
+        let options = GetOptions::new().with_prefix().with_revision(revision);
+        let read = self.call("Range", timeout, client.get(prefix, Some(options))).await?;
+        Ok(read.kvs().iter().map(|kv| (kv.key().to_vec(), kv.value().to_vec())).collect())
+    }
+
     /// The values of the first keys with a prefix, as this member has them. That needs no quorum.
     ///
     /// # Errors
