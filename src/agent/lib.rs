@@ -10,7 +10,8 @@
 //! - It deletes only temporary files and backups beyond their retention. Manifests are archived,
 //!   and data is renamed.
 //! - No part of a spec reaches the disk before [`validate()`] has accepted it.
-//! - It reads no Secret. Keys are generated on the node and stay there.
+//! - It has no access to Secrets in the API, and decodes none in etcd's data. Keys are generated on
+//!   the node and stay there.
 
 mod agent;
 mod args;
@@ -41,7 +42,6 @@ pub use kubeadm::rehearsal::{RehearsalArgs, rehearse};
 pub use past::{PastError, prepare_past};
 pub use problem::{Problem, ProblemReason};
 pub use reconcile::member_database;
-pub use tasks::backup_owner::{WrongBackup, has_cluster};
 pub use validate::validate;
 
 /// The files that the agent keeps on a node. They are public only for the golden tests, which pin

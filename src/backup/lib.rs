@@ -6,6 +6,7 @@
 
 mod aws;
 mod bucket;
+pub mod datastore;
 mod encryption;
 mod error;
 mod fetch;

@@ -1,5 +1,7 @@
 //! `restore`: creates an EtcdRestore, and follows it while the API's own data is replaced.
 
+mod setup;
+
 use std::time::Duration;
 
 use clap::Args;
@@ -18,6 +20,7 @@ use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 
+use self::setup::Setup;
 use super::error::KubectlError;
 use super::format::{age, name_suffix};
 use super::session::Session;
@@ -75,14 +78,16 @@ impl Restore {
         let object = session.cluster().await?;
         let cluster = object.name_any();
         let backup = self.get_backup(session, &cluster).await?;
-        let (path, node) = (self.path.as_deref(), self.node.as_deref());
-        let (to, now) = (self.to.to, clock::now());
-        let (mut spec, what) = restore_spec(&cluster, backup.as_ref(), path, node, to, now)?;
+        let path = self.path.as_deref();
+        let node = self.node.as_deref();
+        let (mut spec, what) =
+            restore_spec(&cluster, backup.as_ref(), path, node, self.to.to, clock::now())?;
         if !self.may_lose_writes {
             return Err(KubectlError::RestoreNotConfirmed { cluster, backup: what });
         }
         check_ready(object, &session.namespace)?;
         spec.sealed_identity = self.seal_identity(session).await?;
+        let setup_before = Setup::read(session, &cluster).await;
 
         let name = format!("restore-{}", name_suffix(clock::now()));
         let cancel = format!("kubectl -n {} delete etcdrestore {name}", session.namespace);
@@ -102,10 +107,12 @@ impl Restore {
         };
         match outcome {
             Some(Outcome::Restored) => {
-                errln!(
-                    "{cluster} is restored. The other members rejoin automatically; see `kubectl \
-                     etcd status`"
-                );
+                errln!("{cluster} is restored.");
+                let setup = Setup::read(session, &cluster).await;
+                for line in setup.compare(&setup_before, &session.namespace, &cluster) {
+                    errln!("  {line}");
+                }
+                errln!("To follow its members: kubectl etcd status --watch");
                 Ok(Verdict::Healthy)
             }
             Some(Outcome::Abandoned(why)) => {
@@ -173,8 +180,8 @@ fn check_ready(cluster: EtcdCluster, namespace: &str) -> Result<(), KubectlError
 
 async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Operation<Outcome> {
     let restore = session.api::<EtcdRestore>().get_opt(&created.name_any()).await;
-    // When the datastore is restored, the EtcdRestore is lost with all other writes since the
-    // backup. Only the EtcdCluster shows the result then.
+    // When an agent of 0.4.0 or earlier restores the datastore, the EtcdRestore is lost with all
+    // other writes since the backup. Only the EtcdCluster shows the result then.
     let cluster = session.api::<EtcdCluster>().get_opt(cluster).await;
     match restore.and_then(|restore| Ok((restore, cluster?))) {
         Ok((restore, cluster)) => {
@@ -215,7 +222,8 @@ fn restore_spec(
     let newest =
         backup.and_then(|backup| backup.status.as_ref()?.newest.first()).map(|copy| &copy.taken);
     let recordings = backup.and_then(|backup| Some(&backup.status.as_ref()?.recordings[..]));
-    let (recordings, zone) = (recordings.unwrap_or_default(), local_zone());
+    let recordings = recordings.unwrap_or_default();
+    let zone = local_zone();
     let moment = to.unwrap_or(Moment::Latest);
     let what = match (path, newest) {
         (Some(path), _) if to.is_some() => format!("{} of {path}", moment.describe(&zone)),
@@ -232,7 +240,8 @@ fn restore_spec(
         }
         _ if to.is_some() => return Err(KubectlError::NotContinuous(name)),
         (None, Some(taken)) => {
-            let (revision, age) = (taken.revision, age(&taken.time, now));
+            let revision = taken.revision;
+            let age = age(&taken.time, now);
             format!("the latest backup of {name} (revision {revision}, {age} old)")
         }
         (None, None) => return Err(KubectlError::NoBackupYet(name)),

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use etcd_operator_backup::datastore::{KeepError, WrongBackup};
 use etcd_operator_backup::{self as backup, SpaceError, UnpackError};
 use etcd_operator_etcd::wal::WalError;
 use etcd_operator_node::disk::ArchiveError;
 use etcd_operator_node::recover::BackupVersionError;
 
-use super::backup_owner::WrongBackup;
 use crate::problem::Problem;
 
 /// The message of each variant is reported in the status.
@@ -17,6 +17,8 @@ pub(super) enum TaskError {
     Node(#[from] Problem),
     #[error("no client certificate yet ({0}); waiting for spec.certificates")]
     NoCertificate(#[source] std::io::Error),
+    #[error("this node no longer has a member")]
+    NoMember,
     #[error("the snapshot of {endpoint} failed: {source}")]
     Snapshot { endpoint: String, source: UnpackError },
     #[error(
@@ -48,6 +50,8 @@ pub(super) enum TaskError {
     Version(#[from] BackupVersionError),
     #[error(transparent)]
     WrongBackup(#[from] WrongBackup),
+    #[error(transparent)]
+    Keep(#[from] KeepError),
     #[error(transparent)]
     Interrupted(#[from] tokio::task::JoinError),
 }

@@ -1,12 +1,15 @@
 //! Restores a backup on this node. The agent unpacks and verifies it, and the keeper replaces the
-//! cluster's data with it.
+//! cluster's data with it. In between, a backup of the datastore gets the present versions of the
+//! operator's own objects.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::{EtcdMember, RestoreReport, RestoreRequest, RestoreStep, Role};
 use etcd_operator_api::restore::PREFIX;
-use etcd_operator_backup::{DiskReserve, remove_partial};
+use etcd_operator_backup::datastore::{KeepError, Keys, OperatorObjects, WrongBackup, has_cluster};
+use etcd_operator_backup::{DiskReserve, SpaceCheck as _, remove_partial};
 use etcd_operator_client::clock;
+use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::ARCHIVE_LIMIT;
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{
@@ -14,13 +17,13 @@ use etcd_operator_node::contract::{
 };
 use etcd_operator_node::disk;
 use etcd_operator_node::recover::{check_backup_version, known_lineage};
+use tokio::task::spawn_blocking;
 
-use super::backup_owner::has_cluster;
 use super::error::TaskError;
 use super::unpack::PackedBackup;
 use crate::context::MemberContext;
 use crate::host::files;
-use crate::member::order::quota;
+use crate::member::order::{endpoint, quota};
 use crate::mode::Mode;
 use crate::problem::Problem;
 use crate::task::Task;
@@ -32,7 +35,8 @@ pub(crate) fn reconcile(
     mode: Mode,
     task: &Task<()>,
 ) -> Result<Option<RestoreReport>, Problem> {
-    let (spec, paths) = (&context.member.spec, context.paths());
+    let spec = &context.member.spec;
+    let paths = context.paths();
     let Some(request) = spec.restore.as_ref().filter(|_| spec.role == Role::Member) else {
         task.cancel();
         return clean_up(&paths).map(|()| None);
@@ -77,9 +81,18 @@ pub(crate) fn reconcile(
             Some(Ok(())) | None => Ok(None),
         };
     }
-    if request.commit {
-        request_recovery(&paths, request, &state)?;
+    if !request.commit || is_requested(&paths, request, &state)? {
+        return report(RestoreStep::Proven, "");
     }
+    if mode.is_datastore {
+        let work = keep_operator(context.clone(), request.id.clone());
+        match task.run_once(context, &format!("{}/commit", request.id), work) {
+            None => return report(RestoreStep::Proven, ""),
+            Some(Err(message)) => return report(RestoreStep::Failed, &message),
+            Some(Ok(())) => {}
+        }
+    }
+    request_recovery(&paths, request, &state)?;
     report(RestoreStep::Proven, "")
 }
 
@@ -109,20 +122,22 @@ fn clean_up(paths: &Paths) -> Result<(), Problem> {
     Ok(())
 }
 
-/// Asks the keeper to restore the unpacked backup, unless it was already asked.
-fn request_recovery(paths: &Paths, request: &RestoreRequest, state: &State) -> Result<(), Problem> {
+/// Whether the keeper was already asked for this restore. Fails while it has another open request.
+fn is_requested(paths: &Paths, request: &RestoreRequest, state: &State) -> Result<bool, Problem> {
     let file = paths.recovery_request();
     match files::read_json::<Recovery>(&file)? {
-        Some(pending) if pending.id == request.id => return Ok(()),
-        Some(other) if !state.consumed.contains(&other.id) => {
-            return Err(Problem::node_files(format!(
-                "the restore is waiting for a recovery that was requested on this node; see {} \
+        Some(pending) if pending.id == request.id => Ok(true),
+        Some(other) if !state.consumed.contains(&other.id) => Err(Problem::node_files(format!(
+            "the restore is waiting for a recovery that was requested on this node; see {} \
                      and `recover status`",
-                file.display()
-            )));
-        }
-        Some(_) | None => {}
+            file.display()
+        ))),
+        Some(_) | None => Ok(false),
     }
+}
+
+/// Asks the keeper to restore the unpacked backup.
+fn request_recovery(paths: &Paths, request: &RestoreRequest, state: &State) -> Result<(), Problem> {
     let recovery = Recovery {
         format: FORMAT,
         id: request.id.clone(),
@@ -138,7 +153,7 @@ fn request_recovery(paths: &Paths, request: &RestoreRequest, state: &State) -> R
         restore = request.id,
         "asking the keeper to replace the cluster's data with a backup"
     );
-    files::write_json(&file, &recovery, files::SECRET)
+    files::write_json(&paths.recovery_request(), &recovery, files::SECRET)
 }
 
 /// Unpacks and verifies the backup, and then moves it to where the keeper expects it.
@@ -147,8 +162,8 @@ async fn prepare(
     mode: Mode,
     request: RestoreRequest,
 ) -> Result<(), TaskError> {
-    let (args, cluster, paths) = (context.args(), context.cluster(), context.paths());
-    let backup = PackedBackup::to_restore(args, cluster, &request)?;
+    let paths = context.paths();
+    let backup = PackedBackup::to_restore(context.args(), context.cluster(), &request)?;
     check_fits(backup.db_bytes, &context.member, &paths)?;
     let verified = paths.snapshot_to_recover(&request.id);
     let unpacked = verified.with_extension("unpacked");
@@ -156,14 +171,57 @@ async fn prepare(
     files::remove(&unpacked)?;
     let keys = &context.agent.key.unseal(&request.sealed_identity)?;
     // A restore needs its space only briefly, and must not fail because backups have filled theirs.
-    backup.unpack(keys, &unpacked, args.backup_reserve.min(DiskReserve::EVICTION_PERCENT)).await?;
+    let reserve_percent = context.args().backup_reserve.min(DiskReserve::EVICTION_PERCENT);
+    backup.unpack(keys, &unpacked, reserve_percent).await?;
     let db = unpacked.clone();
-    let result = tokio::task::spawn_blocking(move || verify(&context, mode, &request, &db)).await;
+    let result = spawn_blocking(move || verify(&context, mode, &request, &db)).await;
     if let Err(error) = result.unwrap_or_else(|error| Err(error.into())) {
         let _ = std::fs::remove_file(&unpacked);
         return Err(error);
     }
     Ok(files::move_file(&unpacked, &verified)?)
+}
+
+/// Puts the present versions of the operator's objects into the unpacked backup.
+///
+/// The result replaces that file in one rename. An agent that restarts before it has asked the
+/// keeper does this again, and so has the objects of that later time.
+async fn keep_operator(context: MemberContext, id: String) -> Result<(), TaskError> {
+    let paths = context.paths();
+    let snapshot = paths.snapshot_to_recover(&id);
+    let copy = snapshot.with_extension("copy");
+    // An agent that was killed may have left this file.
+    files::remove(&copy)?;
+    // The percentage was checked for two copies before any member left. The backup of the previous
+    // data has taken space since, which must not end the restore.
+    DiskReserve::new(paths.recovery(), 0).check(file_size(&snapshot)?)?;
+    let objects = read_operator(&context, snapshot.clone()).await?;
+    let from = snapshot.clone();
+    let to = copy.clone();
+    let bytes = spawn_blocking(move || objects.put_into(&from, &to)).await??;
+    check_fits(bytes, &context.member, &paths)?;
+    Ok(files::move_file(&copy, &snapshot)?)
+}
+
+/// Reads the operator's objects from this node's member, under the prefix that the snapshot has.
+async fn read_operator(
+    context: &MemberContext,
+    snapshot: PathBuf,
+) -> Result<OperatorObjects, TaskError> {
+    let seat = context.active_seat().ok_or(TaskError::NoMember)?;
+    let namespace = context.args().namespace.clone();
+    let cluster = context.cluster().to_owned();
+    let find_keys = move || -> Result<Keys, WrongBackup> {
+        Keys::find(&snapshot, &namespace, &cluster)?.ok_or(WrongBackup::NoCluster(cluster))
+    };
+    let keys = spawn_blocking(find_keys).await??;
+    let tls = Tls::read(&context.paths().pki()).map_err(TaskError::NoCertificate)?;
+    let etcd = EtcdClient::new(&endpoint(context, &seat.order), &tls).await;
+    Ok(OperatorObjects::read(&etcd.map_err(KeepError::Etcd)?, keys).await?)
+}
+
+fn file_size(file: &Path) -> Result<u64, Problem> {
+    Ok(std::fs::metadata(file).map_err(|error| Problem::file("read", file, &error))?.len())
 }
 
 /// Checks that this node's etcd can start with the backup and, for the datastore, that the backup
@@ -175,8 +233,7 @@ fn verify(
     db: &Path,
 ) -> Result<(), TaskError> {
     // The size of a moment is known only now.
-    let bytes = std::fs::metadata(db).map_err(|error| Problem::file("read", db, &error))?.len();
-    check_fits(bytes, &context.member, &context.paths())?;
+    check_fits(file_size(db)?, &context.member, &context.paths())?;
     let state = files::read_state(&context.paths())?;
     check_backup_version(state.etcd_version.as_deref().unwrap_or_default(), db)?;
     if mode.is_datastore {
@@ -206,10 +263,11 @@ mod tests {
     use super::*;
     use crate::testing;
 
-    #[test]
-    fn a_stale_request_from_a_restored_api_is_not_executed() {
-        let root = tempfile::tempdir().unwrap();
-        let (mut member, args) = (testing::member(), testing::args(root.path()));
+    /// A node whose keeper knows `order_lineage`, with a committed request of lineage 1. Its
+    /// unpacked backup is not a database.
+    fn committed(root: &Path, order_lineage: u64) -> MemberContext {
+        let mut member = testing::member();
+        let args = testing::args(root);
         let paths = args.paths(&member.spec.cluster_name);
         let request = RestoreRequest {
             id: "restore-r-1".into(),
@@ -225,21 +283,37 @@ mod tests {
             std::fs::create_dir_all(dir).unwrap();
         }
         std::fs::write(paths.snapshot_to_recover(&request.id), "unpacked").unwrap();
-        (member.spec.lineage, member.spec.restore) = (1, Some(request));
+        let state = State { order_lineage, ..State::default() };
+        files::write_json(&paths.state(), &state, files::SECRET).unwrap();
+        member.spec.lineage = 1;
+        member.spec.restore = Some(request);
+        testing::context(args, member)
+    }
+
+    #[test]
+    fn a_stale_request_from_a_restored_api_is_not_executed() {
+        let root = tempfile::tempdir().unwrap();
         let step_on = |order_lineage: u64| {
-            files::write_json(
-                &paths.state(),
-                &State { order_lineage, ..State::default() },
-                files::SECRET,
-            )
-            .unwrap();
-            let (mode, task) = (Mode::of(&member.spec), Task::default());
-            let context = testing::context(args.clone(), member.clone());
-            let report = reconcile(&context, mode, &task).unwrap().unwrap();
-            (report.step, paths.recovery_request().exists())
+            let context = committed(root.path(), order_lineage);
+            let mode = Mode { is_datastore: false, ..Mode::of(&context.member.spec) };
+            let report = reconcile(&context, mode, &Task::default()).unwrap().unwrap();
+            (report.step, context.paths().recovery_request().exists())
         };
         assert_eq!(step_on(2), (RestoreStep::Failed, false));
         assert_eq!(step_on(1), (RestoreStep::Proven, true));
+    }
+
+    #[tokio::test]
+    async fn the_datastore_is_not_replaced_unless_the_operator_is_kept() {
+        let root = tempfile::tempdir().unwrap();
+        let context = committed(root.path(), 1);
+        let mode = Mode::of(&context.member.spec);
+        let task = Task::default();
+        let step = || reconcile(&context, mode, &task).unwrap().unwrap().step;
+        assert_eq!(step(), RestoreStep::Proven);
+        context.changed.notified().await;
+        assert_eq!(step(), RestoreStep::Failed);
+        assert!(!context.paths().recovery_request().exists());
     }
 
     #[test]

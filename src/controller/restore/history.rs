@@ -36,6 +36,8 @@ pub(super) fn for_record(status: &EtcdClusterStatus) -> Vec<String> {
 /// ran on a node, because they have no EtcdRestore.
 pub(crate) fn recall(status: &mut EtcdClusterStatus, record: &Record) {
     status.restored = record.restored.iter().filter(|id| id.starts_with(PREFIX)).cloned().collect();
+    // A restore may have been given up after its keeper had already started.
+    status.given_up_restores.retain(|id| !record.restored.contains(id));
     let abandoned = record.restored.iter().filter_map(|id| id.strip_prefix(ABANDONED));
     remember(status, abandoned.map(str::to_owned));
 }
@@ -72,6 +74,7 @@ mod tests {
         let mut restored = for_record(&status);
         restored.push("by-hand".into());
         let mut recalled = EtcdClusterStatus::default();
+        remember(&mut recalled, ["restore-a".into()]);
         recall(&mut recalled, &Record { restored, ..Record::default() });
         assert_eq!(recalled, status);
         remember(&mut status, (0..60).map(|n| format!("restore-{n}")));

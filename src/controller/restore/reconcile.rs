@@ -112,7 +112,8 @@ async fn advance(
     status.write(context, restore).await
 }
 
-/// Cancels the cluster's active restore if its EtcdRestore was deleted, and returns whether it did.
+/// Cancels the cluster's active restore if its EtcdRestore was deleted, or was failed by
+/// [`fail_outdated`]. Returns whether it did.
 ///
 /// If the keeper has already started, the controller switches to the result, as after any recovery.
 /// Otherwise it no longer starts, because the agent withdraws the request and other members
@@ -120,23 +121,33 @@ async fn advance(
 pub(crate) async fn cancel_if_deleted(context: &Context, cluster: &EtcdCluster) -> Result<bool> {
     let Some(active) = observe::recorded(cluster) else { return Ok(false) };
     let restore = observe::restore(context, &active.name).await?;
-    if restore.is_some_and(|restore| observe::is_active(&restore, active)) {
+    let open = restore.filter(|restore| !observe::is_finished(restore));
+    if open.is_some_and(|restore| observe::is_active(&restore, active)) {
         return Ok(false);
     }
-    tracing::warn!(restore = active.name, "the EtcdRestore was deleted; cancelling the restore");
+    tracing::warn!(
+        restore = active.name,
+        "the EtcdRestore is deleted or over; cancelling the restore"
+    );
     apply::deactivate(context, cluster, active).await?;
     Ok(true)
 }
 
-/// Fails the EtcdRestores that came back with a restored datastore, except those that are `done`.
-/// They would replace the data that was just restored. Returns the IDs of those for this cluster.
+/// Fails the EtcdRestores that are older than the datastore's new lineage, because they would
+/// replace its data again. Returns the IDs of those for this cluster.
+///
+/// Those that are `done` succeed, even one that has timed out during a long power cut.
 pub(crate) async fn fail_outdated(
     context: &Context,
     cluster: &str,
     done: &[String],
 ) -> Result<Vec<String>> {
-    let mut outdated = list_readable(&context.restores(), "listing EtcdRestores").await?;
-    outdated.retain(|restore| !done.contains(&restore_id(restore)));
+    let restores = list_readable(&context.restores(), "listing EtcdRestores").await?;
+    let (succeeded, mut outdated): (Vec<_>, Vec<_>) =
+        restores.into_iter().partition(|restore| done.contains(&restore_id(restore)));
+    for restore in &succeeded {
+        Status::restored().write(context, restore).await?;
+    }
     for restore in outdated.iter().filter(|restore| !observe::is_finished(restore)) {
         Status::outdated().write(context, restore).await?;
     }

@@ -159,8 +159,8 @@ impl Status {
     }
 
     pub(super) fn outdated() -> Self {
-        let message = "this EtcdRestore was part of the backup from which the cluster was \
-                       restored. Create another EtcdRestore to retry";
+        let message = "this EtcdRestore is older than the last restore or recovery of the \
+                       datastore. Create another EtcdRestore to retry";
         Self::new(RestoreReason::RestoreFailed, message)
     }
 

@@ -3,7 +3,7 @@
 //! 1. One node verifies and unpacks the backup. Nothing has changed so far.
 //! 2. The members on the other nodes are removed one at a time, as in any scale-in.
 //! 3. The last member's data is backed up, and its keeper replaces it. That needs no API, so it
-//!    also works for the API's own datastore.
+//!    also works for the API's own datastore, whose backup first gets the operator's present objects.
 //! 4. The result is adopted like any recovery, and the cluster scales back to its size.
 //!
 //! So no second etcd with the old data is left, whichever process dies in between.

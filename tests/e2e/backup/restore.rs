@@ -105,6 +105,8 @@ fn assert_restore_is_not_repeated(fixture: &Fixture, restore: &Value, after: &Va
     // A tool that keeps applying its files must not repeat the restore, even if it re-creates the
     // EtcdCluster without a status.
     create_marker(fixture, "after-the-restore");
+    assert_eq!(get(fixture, "etcdrestore", "back")["status"]["succeeded"], true);
+    kubectl(fixture, &["delete", "etcdrestore", "back", "-n", NAMESPACE]);
     let nothing = r#"{"status":null}"#;
     kubectl(
         fixture,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
-use serde_json::json;
+use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::support::backups::{assert_has_backup, create_marker};
@@ -65,6 +65,7 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
         "etcdCluster": {"name": "kube-etcd"},
         "node": {"nodeName": backup["node"], "path": backup["path"]},
     });
+    let upgraded = installed_release(&fixture);
     fixture.bed.apply(&object("EtcdRestore", "back", &spec)).unwrap();
     let cluster = || status(&fixture, "etcd", "kube-etcd");
     fixture.until("the backup is restored", LIMIT, || {
@@ -76,6 +77,17 @@ fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
     fixture.wait_for("Ready", LIMIT);
     assert_ne!(fixture.agreed_cluster(), cluster_id);
     assert_has_backup(&fixture);
+    assert!(installed_release(&fixture) == upgraded, "the operator went back with the backup");
+}
+
+/// The specs of the operator's workloads and of one of its CRDs.
+fn installed_release(fixture: &Fixture) -> [Value; 3] {
+    let objects = [
+        ("deployment", "etcd-operator-controller"),
+        ("daemonset", "etcd-operator-agent"),
+        ("crd", "etcdmembers.etcd.database.coreos.com"),
+    ];
+    objects.map(|(kind, name)| get(fixture, kind, name)["spec"].take())
 }
 
 /// Installs today's operator while clients write.

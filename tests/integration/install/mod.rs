@@ -8,5 +8,6 @@ mod dist;
 pub mod harness;
 mod image;
 mod refused_writes;
+mod restore;
 mod uninstall;
 mod upgrade;
