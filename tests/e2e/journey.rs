@@ -7,7 +7,7 @@ use etcd_operator_bed::layout::{API_PORT, Node};
 use etcd_operator_bed::{bootkube, node};
 
 use crate::support::Fixture;
-use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record};
+use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record_changes};
 use crate::support::objects::{NAMESPACE, get, kubectl, status, wait_ready};
 use crate::support::runbook::Runbook;
 use crate::support::user::{IMAGE, User};
@@ -31,8 +31,8 @@ fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     fixture.until_service_lists(&["cp1-1", "cp2-1", "cp3-1"]);
     // The second of the two nodes that record is never cp1.
-    wipe(fixture, &until_nodes_record(fixture, 2)[1]);
-    until_nodes_record(fixture, 2);
+    wipe(fixture, &until_nodes_record_changes(fixture, 2)[1]);
+    until_nodes_record_changes(fixture, 2);
     restore(&user);
 
     kubectl(fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);

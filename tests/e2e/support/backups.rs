@@ -61,7 +61,8 @@ pub fn assert_has_backup(fixture: &Fixture) {
 /// default backup, and returns those nodes. A copy that has yet to start never gets the current one.
 #[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
 pub fn until_nodes_record(fixture: &Fixture, copies: usize) -> Vec<Node> {
-    let (current, mut nodes) = (space::revision(fixture), Vec::new());
+    let current = space::revision(fixture);
+    let mut nodes = Vec::new();
     let has_it = |node: &Node| has_recorded(fixture, node, current);
     fixture.until(&format!("{copies} nodes have recorded the present"), LIMIT, || {
         nodes = fixture.bed.options().all().into_iter().filter(has_it).collect();
@@ -70,11 +71,31 @@ pub fn until_nodes_record(fixture: &Fixture, copies: usize) -> Vec<Node> {
     nodes
 }
 
+/// Like [`until_nodes_record`], but a first snapshot is not enough: each of the nodes must then have
+/// a new write among its recorded changes.
+#[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]
+pub fn until_nodes_record_changes(fixture: &Fixture, copies: usize) -> Vec<Node> {
+    let nodes = until_nodes_record(fixture, copies);
+    create_marker(fixture, &format!("recorded-after-{}", space::revision(fixture)));
+    let written = Moment::Revision(space::revision(fixture));
+    for node in &nodes {
+        fixture.until(&format!("{} has recorded a change", node.name), LIMIT, || {
+            let Some(catalog) = default_catalog(fixture, node) else { return false };
+            let chains = catalog.chains(written, &TimeZone::UTC);
+            chains.is_ok_and(|chains| chains.iter().any(|chain| !chain.segments.is_empty()))
+        });
+    }
+    nodes
+}
+
+fn default_catalog(fixture: &Fixture, node: &Node) -> Option<Catalog> {
+    let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
+    block_on(async { Catalog::of(&Store::directory(&dir)?).await }).ok()
+}
+
 /// Whether a node's files can restore this revision or a later one from the default backup.
 pub(super) fn has_recorded(fixture: &Fixture, node: &Node, revision: i64) -> bool {
-    let dir = fixture.bed.layout.disk(node, &format!("{OPERATOR}/backups/default"));
-    let catalog = block_on(async { Catalog::of(&Store::directory(&dir)?).await });
-    let Ok(catalog) = catalog else { return false };
+    let Some(catalog) = default_catalog(fixture, node) else { return false };
     catalog.windows().pop().is_some_and(|newest| {
         let moment = Moment::Revision(revision.max(newest.first));
         catalog.chains(moment, &TimeZone::UTC).is_ok_and(|chains| !chains.is_empty())

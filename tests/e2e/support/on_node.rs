@@ -61,7 +61,15 @@ pub fn keeper_state(node: &Node, fixture: &Fixture) -> Value {
 
 /// Waits until the keeper of a node that has just started reports this reason.
 pub fn until_keeper_reports(node: &Node, fixture: &Fixture, reason: &str) {
-    // The file may still say the same from before the power cut. containerd creates its socket at
+    until_keeper_has_started(node, fixture);
+    fixture.until(&format!("the keeper of {} reports {reason}", node.name), LIMIT, || {
+        keeper_state(node, fixture)["reason"] == reason
+    });
+}
+
+/// Waits until the keeper of a node that has just started has written its state.
+pub fn until_keeper_has_started(node: &Node, fixture: &Fixture) {
+    // The file may be from before the power cut. containerd creates its socket at
     // each boot.
     let socket = "/run/containerd/containerd.sock";
     let is_fresh = || {
@@ -71,9 +79,7 @@ pub fn until_keeper_reports(node: &Node, fixture: &Fixture, reason: &str) {
         )
         .is_ok()
     };
-    fixture.until(&format!("the keeper of {} reports {reason}", node.name), LIMIT, || {
-        is_fresh() && keeper_state(node, fixture)["reason"] == reason
-    });
+    fixture.until(&format!("the keeper of {} has started", node.name), LIMIT, is_fresh);
 }
 
 /// Runs `doctor` on a running node, as a binary that was just copied there. Returns its exit code and
