@@ -142,7 +142,7 @@ fn remedy(error: &str) -> &'static str {
         text if text.contains("shadowed") || text.contains("conflicting environment") => {
             "remove either that variable or that flag; a unit's variables are in its EnvironmentFile"
         }
-        it if ["downgrade", "v2store", "storage version", "schema"]
+        text if ["downgrade", "v2store", "storage version", "schema"]
             .iter()
             .any(|word| text.contains(word)) =>
         {
