@@ -8,6 +8,7 @@
 mod ordered;
 pub mod page;
 mod scan;
+mod schema;
 mod verify;
 mod write;
 
@@ -23,6 +24,7 @@ use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 pub(crate) use self::scan::Record;
+pub use self::schema::is_valid_entry;
 pub use self::write::Writer;
 use crate::member::Member;
 
@@ -32,6 +34,8 @@ const KEY_BUCKET: &[u8] = b"key";
 /// `t`.
 const REVISION_LEN: usize = 17;
 const MAGIC: u32 = 0xed0c_daed;
+/// The version of bbolt's file format.
+const VERSION: u32 = 2;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 /// The flag of a leaf's element that is a bucket.
@@ -125,7 +129,8 @@ impl Db {
     pub fn open(path: &Path) -> Result<Self, DbError> {
         let file = File::open(path)?;
         let meta = meta(&file)?;
-        let (length, expected) = (file.metadata()?.len(), meta.page_size.saturating_mul(meta.end));
+        let length = file.metadata()?.len();
+        let expected = meta.page_size.saturating_mul(meta.end);
         if length < expected {
             return Err(DbError::Truncated { length, expected });
         }
@@ -214,7 +219,7 @@ impl Db {
     /// When a page is damaged.
     pub fn applied_index(&mut self) -> Result<u64, DbError> {
         let index = self.read_consistently(|db| db.value(b"meta", b"consistent_index"))?;
-        Ok(index.and_then(|it| bytes_at(&it, 0)).map_or(0, u64::from_be_bytes))
+        Ok(index.and_then(|index| bytes_at(&index, 0)).map_or(0, u64::from_be_bytes))
     }
 
     /// The value of a key in a bucket.
@@ -243,7 +248,8 @@ impl Db {
         &mut self,
         read: impl FnOnce(&Self) -> Result<T, DbError>,
     ) -> Result<Option<T>, DbError> {
-        let (found, now) = (read(self), meta(&self.file)?);
+        let found = read(self);
+        let now = meta(&self.file)?;
         if std::mem::replace(&mut self.meta, now) == now { found.map(Some) } else { Ok(None) }
     }
 
@@ -268,7 +274,8 @@ impl Db {
     pub fn keys(&self) -> Result<Keys, DbError> {
         let mut all = Keys::default();
         let Some(page) = self.revisions()? else { return Ok(all) };
-        let (mut seen, hasher) = (HashSet::new(), RandomState::new());
+        let mut seen = HashSet::new();
+        let hasher = RandomState::new();
         self.walk(&page, MAX_DEPTH, &mut |revision, record| {
             let written = bytes_at(revision, 0).map_or(0, i64::from_be_bytes);
             all.revision = all.revision.max(written);
@@ -319,8 +326,8 @@ impl Db {
     ) -> Result<bool, DbError> {
         let id = u64_at(page, 0).unwrap_or_default();
         let damaged = || DbError::Damaged(id);
-        let (flags, count) =
-            (u16_at(page, 8).ok_or_else(damaged)?, u16_at(page, 10).ok_or_else(damaged)?);
+        let flags = u16_at(page, 8).ok_or_else(damaged)?;
+        let count = u16_at(page, 10).ok_or_else(damaged)?;
         for element in (0..usize::from(count)).rev().map(|n| HEADER + n * 16) {
             if flags == BRANCH {
                 let child = u64_at(page, element + 8).filter(|_| depth > 0).ok_or_else(damaged)?;
@@ -369,7 +376,8 @@ impl Db {
             // A free list has at most one ID for each page.
             _ => return Ok(self.meta.end.saturating_mul(8).saturating_add(self.meta.page_size)),
         };
-        let (offset, mut last) = (u64::from(u16_at(head, 10).unwrap_or(0)) * 16, [0; 16]);
+        let offset = u64::from(u16_at(head, 10).unwrap_or(0)) * 16;
+        let mut last = [0; 16];
         self.file.read_exact_at(&mut last, at + offset)?;
         Ok(offset + fields.iter().filter_map(|at| u32_at(&last, *at)).map(u64::from).sum::<u64>())
     }
@@ -400,7 +408,8 @@ fn meta(file: &File) -> Result<Meta, DbError> {
         let sum = checksum(meta.get(..56)?);
         // The fields are: magic, version, page size, flags, root (16 bytes), free list, high-water
         // mark, transaction and checksum.
-        let is_valid = u32_at(meta, 0)? == MAGIC && u64_at(meta, 56)? == sum;
+        let is_valid =
+            u32_at(meta, 0)? == MAGIC && u32_at(meta, 4)? == VERSION && u64_at(meta, 56)? == sum;
         (is_valid && u32_at(meta, 8)? > 0).then_some(Meta {
             page_size: u64::from(u32_at(meta, 8)?),
             root: u64_at(meta, 16)?,

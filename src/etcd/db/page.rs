@@ -59,11 +59,13 @@ impl<'a> Page<'a> {
     /// The elements of a leaf, up to the first one that does not follow its predecessor in the page
     /// and in the order of the names.
     pub fn elements(self) -> impl Iterator<Item = Element<'a>> {
-        let (mut end, mut previous) = (HEADER + self.count() * 16, None);
+        let mut end = HEADER + self.count() * 16;
+        let mut previous = None;
         self.offsets(LEAF).map_while(move |at| {
             let (name, value) = leaf_element(self.0, at)?;
             let start = at + usize::try_from(u32_at(self.0, at + 4)?).ok()?;
-            let (offset, is_bucket) = (start + name.len(), u32_at(self.0, at)? == BUCKET);
+            let offset = start + name.len();
+            let is_bucket = u32_at(self.0, at)? & BUCKET != 0;
             let follows = std::mem::replace(&mut end, offset + value.len()) == start;
             (follows && previous.replace(name) < Some(name)).then_some(Element {
                 name,

@@ -1,71 +1,67 @@
-//! Finds the damage that a disk leaves when it loses writes.
+//! Finds the damage on which etcd or etcdutl would fail, or serve only a part of the keys.
 //!
 //! Only meta pages have a checksum, and a page that was not written keeps an older, valid content.
-//! So the tree is checked against itself, and against the rule that every revision after the last
-//! compaction has a record.
+//! So the tree is checked against itself and against the free list, each entry against the form that
+//! etcd expects, and the records against the rule that every revision after the last compaction has
+//! one.
 
 use std::collections::HashSet;
 use std::ops::ControlFlow;
 
-use prost::Message as _;
-
 use super::page::{Bucket, Element, Page};
-use super::{Db, DbError, KEY_BUCKET, MAX_DEPTH, REVISION_LEN, bytes_at};
+use super::schema::is_valid_entry;
+use super::{Db, DbError, HEADER, MAX_DEPTH, bytes_at, u16_at, u64_at};
 
-/// `mvccpb.KeyValue`, with only its revision.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Written {
-    #[prost(int64, tag = "3")]
-    revision: i64,
-}
+/// The type of the page that lists the free pages.
+const FREE_LIST: u16 = 16;
+/// What a meta page names instead of that page if no list is stored, which is etcd's default.
+const NO_FREE_LIST: u64 = u64::MAX;
+const META_PAGES: [u64; 2] = [0, 1];
 
+/// Returns whether an element is valid.
 type Visit<'a> = dyn FnMut(Element<'_>) -> bool + 'a;
 
 /// A walk through one bucket.
 struct Walk<'a> {
     /// The pages of all buckets so far, with their overflow.
-    seen: &'a mut HashSet<u64>,
-    previous: Vec<u8>,
-    /// Returns whether an element is valid.
+    in_use: &'a mut HashSet<u64>,
+    previous_name: Vec<u8>,
     visit: &'a mut Visit<'a>,
 }
 
 impl Db {
     /// Reads the whole database, which must not be written to meanwhile. It cannot notice damage
-    /// inside a value.
+    /// inside the value of a key.
     ///
     /// # Errors
     /// When a page is damaged, or a bucket or a revision is missing.
     pub fn verify(&mut self) -> Result<(), DbError> {
-        let (seen, mut buckets) = (&mut HashSet::new(), Vec::new());
-        let visit = &mut |it: Element<'_>| {
-            buckets.push((it.name.to_owned(), it.value.to_owned()));
-            it.is_bucket
+        self.verified_pages().map(drop)
+    }
+
+    /// Does what [`Self::verify`] does, and returns the IDs of the pages in use.
+    ///
+    /// # Errors
+    /// Those of [`Self::verify`].
+    pub fn verified_pages(&mut self) -> Result<HashSet<u64>, DbError> {
+        let mut in_use = HashSet::from(META_PAGES);
+        let mut buckets = Vec::new();
+        let collect = &mut |element: Element<'_>| {
+            buckets.push((element.name.to_owned(), element.value.to_owned()));
+            element.is_bucket
         };
-        self.verify_page(self.meta.root, None, MAX_DEPTH, &mut Walk::new(seen, visit))?;
+        self.verify_page(self.meta.root, None, MAX_DEPTH, &mut Walk::new(&mut in_use, collect))?;
         for (name, value) in &buckets {
-            let is_valid = &mut |it: Element<'_>| match name == KEY_BUCKET {
-                _ if it.is_bucket => false,
-                true => is_revision(it),
-                // A user's name may have that form too, but does not start with a zero.
-                false => !is_revision(it) || it.name.first() != Some(&0),
-            };
-            let walk = &mut Walk::new(seen, is_valid);
-            let is_intact = match (Element { name, value, offset: 0, is_bucket: true }).bucket() {
-                Some(Bucket::Tree(top)) => {
-                    self.verify_page(top, None, MAX_DEPTH, walk)?;
-                    true
-                }
-                Some(Bucket::Inline(page, _)) => walk.leaf(page, None),
-                None => false,
-            };
-            if !is_intact {
-                return Err(DbError::Damaged(self.meta.root));
+            self.verify_bucket(Element { name, value, offset: 0, is_bucket: true }, &mut in_use)?;
+        }
+        self.verify_free_list(&in_use)?;
+        for required in ["key", "meta"] {
+            if buckets.iter().all(|(name, _)| name != required.as_bytes()) {
+                return Err(DbError::MissingBucket(required));
             }
         }
-        let is_missing = |wanted: &&str| buckets.iter().all(|(name, _)| name != wanted.as_bytes());
-        let missing = ["key", "meta"].into_iter().find(is_missing);
-        missing.map_or_else(|| self.verify_revisions(), |it| Err(DbError::MissingBucket(it)))
+        self.verify_revisions()?;
+        Ok(in_use)
     }
 
     /// Reads the revisions since the last compaction. etcd may be running.
@@ -73,9 +69,10 @@ impl Db {
     /// # Errors
     /// When one of them is missing, or a page is damaged.
     pub fn verify_revisions(&mut self) -> Result<(), DbError> {
-        let (known, mut lowest) = (self.scheduled_compaction()?, None);
+        let compacted_before = self.scheduled_compaction()?;
+        let mut lowest = None;
         self.scan(|record| match lowest {
-            Some(lowest) if record.revision < lowest - 1 || lowest <= known => {
+            Some(lowest) if record.revision < lowest - 1 || lowest <= compacted_before => {
                 ControlFlow::Break(())
             }
             _ => {
@@ -85,7 +82,7 @@ impl Db {
         })?;
         // A compaction may have started meanwhile. Revision 1 has no record.
         let compacted = self.scheduled_compaction()?.max(1);
-        match lowest.map(|it| it.saturating_sub(1)) {
+        match lowest.map(|lowest| lowest.saturating_sub(1)) {
             Some(revision) if revision > compacted => Err(DbError::MissingRevision { revision }),
             Some(_) | None => Ok(()),
         }
@@ -95,6 +92,19 @@ impl Db {
         let name = self.retry(|db, _| db.value(b"meta", b"scheduledCompactRev"))?;
         let scheduled = name.and_then(|name| bytes_at(&name, 0)).map_or(0, i64::from_be_bytes);
         Ok(scheduled.max(self.compact_revision()?))
+    }
+
+    fn verify_bucket(&self, bucket: Element<'_>, in_use: &mut HashSet<u64>) -> Result<(), DbError> {
+        let is_valid = &mut |entry: Element<'_>| {
+            !entry.is_bucket && is_valid_entry(bucket.name, entry.name, entry.value)
+        };
+        let walk = &mut Walk::new(in_use, is_valid);
+        match bucket.bucket() {
+            Some(Bucket::Tree(top)) => self.verify_page(top, None, MAX_DEPTH, walk),
+            // An inline page has the ID 0. bbolt would free the page that any other ID names.
+            Some(Bucket::Inline(page, _)) if page.has_id(0) && walk.leaf(page, None) => Ok(()),
+            Some(Bucket::Inline(..)) | None => Err(DbError::Damaged(self.meta.root)),
+        }
     }
 
     /// `first` is the name with which its parent says that the page starts.
@@ -108,47 +118,70 @@ impl Db {
         let bytes = self.page(id)?;
         let page = Page(&bytes);
         let children = Vec::from_iter(page.children());
-        let is_valid = (id..id + page.span()).all(|it| walk.seen.insert(it))
-            && match children.first() {
-                Some((name, _)) => {
-                    depth > 0
-                        && children.len() == page.count()
-                        && first.is_none_or(|it| it == *name)
-                }
-                None => walk.leaf(page, first),
-            };
-        if !is_valid {
+        let is_used_once = (id..id + page.span()).all(|part| walk.in_use.insert(part));
+        let is_valid = match children.first() {
+            Some((name, _)) => {
+                let starts_right = first.is_none_or(|first| first == *name);
+                depth > 0 && children.len() == page.count() && starts_right
+            }
+            None => walk.leaf(page, first),
+        };
+        if !is_used_once || !is_valid {
             return Err(DbError::Damaged(id));
         }
-        children
-            .iter()
-            .try_for_each(|(name, id)| self.verify_page(*id, Some(name), depth - 1, walk))
+        for (name, child) in children {
+            self.verify_page(child, Some(name), depth - 1, walk)?;
+        }
+        Ok(())
     }
+
+    /// bbolt trusts a stored list, and overwrites the pages that it names. A free page that the list
+    /// lacks only wastes space.
+    fn verify_free_list(&self, in_use: &HashSet<u64>) -> Result<(), DbError> {
+        let id = self.meta.free_list;
+        if id == NO_FREE_LIST {
+            return Ok(());
+        }
+        let bytes = self.page(id)?;
+        let free = free_pages(&bytes).ok_or(DbError::Damaged(id))?;
+        let own = id..id + Page(&bytes).span();
+        let mut listed = HashSet::new();
+        for page in own.chain(free) {
+            if page >= self.meta.end || in_use.contains(&page) || !listed.insert(page) {
+                return Err(DbError::Damaged(id));
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The IDs in a free list, or `None` if the page is not a whole one.
+fn free_pages(page: &[u8]) -> Option<Vec<u64>> {
+    if u16_at(page, 8)? != FREE_LIST {
+        return None;
+    }
+    // A count that does not fit into the header precedes the IDs.
+    let (start, count) = match u16_at(page, 10)? {
+        u16::MAX => (HEADER + 8, usize::try_from(u64_at(page, HEADER)?).ok()?),
+        count => (HEADER, usize::from(count)),
+    };
+    (0..count).map(|number| u64_at(page, start + number * 8)).collect()
 }
 
 impl<'a> Walk<'a> {
-    fn new(seen: &'a mut HashSet<u64>, visit: &'a mut Visit<'a>) -> Self {
-        Self { seen, previous: Vec::new(), visit }
+    fn new(in_use: &'a mut HashSet<u64>, visit: &'a mut Visit<'a>) -> Self {
+        Self { in_use, previous_name: Vec::new(), visit }
     }
 
+    /// Visits the elements of a leaf. Returns whether all are valid and in order.
     fn leaf(&mut self, page: Page<'_>, first: Option<&[u8]>) -> bool {
-        let starts_right = first.is_none() || page.elements().next().map(|it| it.name) == first;
-        let valid = page.elements().take_while(|it| {
-            let follows = *it.name > *self.previous;
-            it.name.clone_into(&mut self.previous);
-            follows && (self.visit)(*it)
+        let own_first = page.elements().next().map(|element| element.name);
+        let starts_right = first.is_none() || own_first == first;
+        let valid = page.elements().take_while(|element| {
+            let follows = *element.name > *self.previous_name;
+            element.name.clone_into(&mut self.previous_name);
+            follows && (self.visit)(*element)
         });
         page.is_leaf() && starts_right && valid.count() == page.count()
     }
-}
-
-fn is_revision(Element { name, value, .. }: Element<'_>) -> bool {
-    // A tombstone has no revision, nor has the record that `--bump-revision` leaves.
-    let revision = match name.get(REVISION_LEN..) {
-        Some([]) if !value.is_empty() => bytes_at(name, 0).map(i64::from_be_bytes),
-        Some([] | b"t") => Some(0),
-        _ => None,
-    };
-    name.get(8) == Some(&b'_')
-        && revision.is_some_and(|it| Written::decode(value).is_ok_and(|found| found.revision == it))
 }

@@ -9,12 +9,11 @@ use std::os::unix::fs::FileExt as _;
 
 use ring::digest::{Context, Digest, SHA256};
 
-use super::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, checksum};
+use super::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, VERSION, checksum};
 use crate::snapshot::hex;
 
 const PAGE: usize = 4096;
 const META: u16 = 4;
-const VERSION: u32 = 2;
 const BUFFER: usize = 256 << 10;
 
 /// A snapshot that is being written.

@@ -23,9 +23,9 @@ pub struct Entries {
     pub is_from_bootstrap: bool,
     /// Why entries after the last one may have been lost.
     pub damaged_end: Option<String>,
-    files: Vec<File>,
     /// The highest index that a hard state or a snapshot says to be committed.
-    committed: u64,
+    pub committed: u64,
+    files: Vec<File>,
 }
 
 /// Where an entry is.
@@ -43,7 +43,8 @@ impl Entries {
     /// # Errors
     /// When the file system fails.
     pub fn read(wal_dir: &Path) -> Result<Self, WalError> {
-        let (mut log, mut has_data) = (Self::default(), false);
+        let mut log = Self::default();
+        let mut has_data = false;
         for file in if wal_dir.is_dir() { list(wal_dir)? } else { Vec::new() } {
             let opened = File::open(&file.path);
             log.files
@@ -92,8 +93,9 @@ impl Entries {
                     self.is_from_bootstrap = (term, index) == (1, 1);
                 }
                 *has_data = *has_data || term > 1;
-                self.all.truncate(self.all.partition_point(|it| it.index < index));
-                let (file, frame) = (self.files.len() - 1, (start, segment.offset));
+                self.all.truncate(self.all.partition_point(|entry| entry.index < index));
+                let file = self.files.len() - 1;
+                let frame = (start, segment.offset);
                 self.all.push(LoggedEntry { index, file, frame });
             }
         }
@@ -110,6 +112,9 @@ impl Entries {
         self.files.get(entry.file).ok_or_else(changed)?.read_exact_at(&mut frame, start)?;
         let (record, _) = Record::read(&frame).ok_or_else(changed)?;
         let payload = PayloadEntry::decode(&*record.data).ok();
-        Ok(payload.filter(|it| it.kind == ENTRY_NORMAL).map(|it| it.data).unwrap_or_default())
+        Ok(payload
+            .filter(|entry| entry.kind == ENTRY_NORMAL)
+            .map(|entry| entry.data)
+            .unwrap_or_default())
     }
 }
