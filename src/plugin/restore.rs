@@ -18,7 +18,7 @@ use etcd_operator_command::moment::To;
 use etcd_operator_command::output::errln;
 use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
-use kube::api::{ListParams, PostParams};
+use kube::api::{DeleteParams, ListParams, PostParams};
 
 use self::setup::Setup;
 use super::error::KubectlError;
@@ -112,6 +112,7 @@ impl Restore {
                 for line in setup.compare(&setup_before, &session.namespace, &cluster) {
                     errln!("  {line}");
                 }
+                discard_sealed_key(session, &created, &cancel).await;
                 errln!("To follow its members: kubectl etcd status --watch");
                 Ok(Verdict::Healthy)
             }
@@ -155,6 +156,19 @@ impl Restore {
             });
         }
         Ok(Some(backup))
+    }
+}
+
+/// Deletes a finished EtcdRestore that has the key of `--identity`, because the agents can decrypt
+/// that until they restart. `command` lets the user do so instead.
+async fn discard_sealed_key(session: &Session, restore: &EtcdRestore, command: &str) {
+    if restore.spec.sealed_identity.is_none() {
+        return;
+    }
+    match session.api::<EtcdRestore>().delete(&restore.name_any(), &DeleteParams::default()).await {
+        Ok(_) => {}
+        Err(kube::Error::Api(status)) if status.code == 404 => {}
+        Err(_) => errln!("The EtcdRestore has your key, encrypted for the agents. Run: {command}"),
     }
 }
 

@@ -111,6 +111,8 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
         &[RECIPIENT, "--identity"],
     );
     restore(&fixture, "default", &time, &["--identity", KEY_FILE]);
+    let keys = "--output=jsonpath={.items[*].spec.sealedIdentity}";
+    assert_eq!(kubectl(&fixture, &["get", "etcdrestores", "-n", NAMESPACE, keys]).trim(), "");
     let node = &fixture.bed.options().all()[0];
     let automatic =
         fixture.files(node, "var/lib/etcd-operator/kube-system/kube-etcd/backups/before-restore");
