@@ -4,6 +4,7 @@
 //! of its own, which exists only in its memory.
 #![allow(deprecated, reason = "X25519 keys are what age-keygen makes by default")]
 
+use std::collections::HashSet;
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
 use std::pin::Pin;
@@ -11,6 +12,7 @@ use std::str::FromStr;
 
 use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
+use age_core::format::{FileKey, Stanza};
 use bytes::Bytes;
 use etcd_operator_etcd::snapshot::hex;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
@@ -27,6 +29,8 @@ pub const ENCRYPTED: &str = ".age";
 /// The start of an encrypted file.
 const MAGIC: &[u8] = b"age-";
 const POST_QUANTUM: &str = "age1pq1";
+/// The type of the stanza that has a note. age ignores the stanzas that it does not know.
+const NOTE: &str = "etcd-operator-note";
 
 /// Private keys. Without any, only what is not encrypted can be read.
 #[derive(Clone, Default)]
@@ -125,8 +129,8 @@ impl Identities {
     pub(crate) fn open(&self, sealed: &str) -> Result<Vec<u8>, Error> {
         let byte = |at| u8::from_str_radix(sealed.get(at..at + 2)?, 16).ok();
         let bytes: Option<Vec<u8>> = (0..sealed.len()).step_by(2).map(byte).collect();
-        let bytes = bytes.filter(|it| it.starts_with(MAGIC));
-        let text = bytes.and_then(|it| self.decrypt_bytes("", it.into()).ok());
+        let bytes = bytes.filter(|bytes| bytes.starts_with(MAGIC));
+        let text = bytes.and_then(|bytes| self.decrypt_bytes("", bytes.into()).ok());
         let stale = "the identity was encrypted for an agent that has restarted since; try again";
         text.map(Vec::from).ok_or_else(|| Error::Key(stale.into()))
     }
@@ -136,7 +140,8 @@ impl Identities {
     /// # Errors
     /// When none does. The text names the recipients.
     pub fn check(&self, recipients: &[String]) -> Result<(), Error> {
-        match recipients.is_empty() || self.recipients().iter().any(|it| recipients.contains(it)) {
+        match recipients.is_empty() || self.recipients().iter().any(|own| recipients.contains(own))
+        {
             true => Ok(()),
             false => Err(self.mismatch("the backup", &format!(" to {}", abbreviated(recipients)))),
         }
@@ -163,7 +168,7 @@ impl Identities {
         match error {
             DecryptError::NoMatchingKeys => self.mismatch(what, ""),
             DecryptError::Io(error)
-                if error.get_ref().is_some_and(|it| it.is::<object_store::Error>()) =>
+                if error.get_ref().is_some_and(|cause| cause.is::<object_store::Error>()) =>
             {
                 read_error(error)
             }
@@ -179,8 +184,9 @@ impl Identities {
             return Ok(stored);
         }
         let mut plain = Vec::new();
-        let reader = Decryptor::new_buffered(&*stored).and_then(|it| it.decrypt(self.keys()));
-        let read = reader.and_then(|mut it| Ok(it.read_to_end(&mut plain)?));
+        let reader =
+            Decryptor::new_buffered(&*stored).and_then(|header| header.decrypt(self.keys()));
+        let read = reader.and_then(|mut reader| Ok(reader.read_to_end(&mut plain)?));
         read.map(|_| plain.into()).map_err(|error| self.explain(name, error))
     }
 
@@ -194,7 +200,7 @@ impl Identities {
             return Ok(Box::new(reader));
         }
         let header = Decryptor::new_async_buffered(reader.compat()).await;
-        let plain = header.and_then(|it| it.decrypt_async(self.keys()));
+        let plain = header.and_then(|header| header.decrypt_async(self.keys()));
         Ok(Box::new(plain.map_err(|error| self.explain("the backup", error))?.compat()))
     }
 }
@@ -229,8 +235,9 @@ impl Cipher {
         Self { recipients: [recipients, &own.recipients()].concat(), own }
     }
 
-    pub(crate) fn encrypt_bytes(&self, plain: Vec<u8>) -> Result<Vec<u8>, Error> {
-        if self.own.is_empty() { Ok(plain) } else { encrypt(&self.recipients, &plain) }
+    /// The words of the note stay readable without a key; see [`note_of`].
+    pub(crate) fn encrypt_bytes(&self, plain: Vec<u8>, note: &[String]) -> Result<Vec<u8>, Error> {
+        if self.own.is_empty() { Ok(plain) } else { encrypt(&self.recipients, &plain, note) }
     }
 
     /// The file is complete only once the result has been shut down.
@@ -241,7 +248,7 @@ impl Cipher {
         if self.own.is_empty() {
             return Ok(Box::pin(out));
         }
-        let out = encryptor(&self.recipients)?.wrap_async_output(out.compat_write()).await;
+        let out = encryptor(&self.recipients, &[])?.wrap_async_output(out.compat_write()).await;
         Ok(Box::pin(out.map_err(cannot_encrypt)?.compat_write()))
     }
 }
@@ -251,10 +258,36 @@ impl Cipher {
 /// # Errors
 /// When one is invalid, or they are of both kinds.
 pub fn check_recipients(recipients: &[String]) -> Result<(), Error> {
-    if recipients.is_empty() { Ok(()) } else { encryptor(recipients).map(drop) }
+    if recipients.is_empty() { Ok(()) } else { encryptor(recipients, &[]).map(drop) }
 }
 
-fn encryptor(recipients: &[String]) -> Result<Encryptor, Error> {
+/// A recipient that also adds a note to the file's header.
+struct WithNote {
+    recipient: Box<dyn age::Recipient>,
+    note: Vec<String>,
+}
+
+impl age::Recipient for WithNote {
+    fn wrap_file_key(
+        &self,
+        key: &FileKey,
+    ) -> Result<(Vec<Stanza>, HashSet<String>), age::EncryptError> {
+        let (mut stanzas, labels) = self.recipient.wrap_file_key(key)?;
+        stanzas.push(Stanza { tag: NOTE.into(), args: self.note.clone(), body: Vec::new() });
+        Ok((stanzas, labels))
+    }
+}
+
+/// The words of the note in an encrypted file's header, if it has one.
+pub(crate) fn note_of(stored: &[u8]) -> Vec<String> {
+    let start = format!("-> {NOTE} ");
+    let lines = stored.split(|byte| *byte == b'\n').map_while(|line| str::from_utf8(line).ok());
+    let mut header = lines.take_while(|line| !line.starts_with("---"));
+    let note = header.find_map(|line| line.strip_prefix(&start)).unwrap_or_default();
+    note.split_whitespace().map(str::to_owned).collect()
+}
+
+fn encryptor(recipients: &[String], note: &[String]) -> Result<Encryptor, Error> {
     let mut keys = Vec::<Box<dyn age::Recipient>>::new();
     for (number, text) in (1..).zip(recipients) {
         keys.push(match (text.parse::<x25519::Recipient>(), text.parse::<pq::Recipient>()) {
@@ -268,13 +301,18 @@ fn encryptor(recipients: &[String]) -> Result<Encryptor, Error> {
             }
         });
     }
+    if !note.is_empty()
+        && let Some(recipient) = keys.pop()
+    {
+        keys.push(Box::new(WithNote { recipient, note: note.to_vec() }));
+    }
     Encryptor::with_recipients(keys.iter().map(AsRef::as_ref)).map_err(|_| {
         Error::Key("there must be a recipient, and all or none must be post-quantum keys".into())
     })
 }
 
-fn encrypt(recipients: &[String], plain: &[u8]) -> Result<Vec<u8>, Error> {
-    let out = encryptor(recipients)?.wrap_output(Vec::new());
+fn encrypt(recipients: &[String], plain: &[u8], note: &[String]) -> Result<Vec<u8>, Error> {
+    let out = encryptor(recipients, note)?.wrap_output(Vec::new());
     out.and_then(|mut out| out.write_all(plain).and_then(|()| out.finish())).map_err(cannot_encrypt)
 }
 
@@ -284,12 +322,23 @@ fn cannot_encrypt(error: io::Error) -> Error {
 
 /// Encrypts a secret for its way through the API, in hexadecimal.
 pub(crate) fn seal(recipients: &[String], secret: &[u8]) -> Result<String, Error> {
-    Ok(hex(&encrypt(recipients, secret)?))
+    Ok(hex(&encrypt(recipients, secret, &[])?))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_note_needs_no_key_and_does_not_disturb_either_kind_of_key() {
+        for user in [Identities::generate(), Cipher::new(&[POST_QUANTUM.into()]).own] {
+            let note = ["0a".to_owned(), "0b".to_owned()];
+            let stored =
+                Cipher::new(&user.recipients()).encrypt_bytes(b"data".into(), &note).unwrap();
+            assert_eq!(note_of(&stored), note);
+            assert_eq!(user.decrypt_bytes("", stored.into()).unwrap(), "data");
+        }
+    }
 
     #[test]
     fn sealed_keys_are_opened_only_by_their_recipient() {

@@ -10,6 +10,8 @@ use crate::error::Error;
 pub const FORMAT: u32 = 1;
 /// The format of an encrypted backup. Earlier releases do not recognise its names.
 const ENCRYPTED_FORMAT: u32 = 3;
+/// The format of a backup of a later history, which releases up to 0.4.0 would join with the first.
+pub(crate) const HISTORY_FORMAT: u32 = 4;
 
 /// The common name of a backup's two objects, such as `20261127T195300Z-<id>`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -107,6 +109,10 @@ pub struct Manifest {
     /// The lineage of the cluster.
     #[serde(default)]
     pub lineage: i64,
+    /// The number of the history within that lineage. In a continuous backup it rises when etcd does
+    /// not continue what is stored, as after a restore by hand.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub history: u32,
     /// The version of etcd on the source member.
     pub etcd_version: String,
     /// The backup contains all writes up to this revision, and possibly later ones.
@@ -129,6 +135,10 @@ pub struct Manifest {
     /// The public keys to which the data is encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recipients: Vec<String>,
+}
+
+fn is_zero(number: &u32) -> bool {
+    *number == 0
 }
 
 /// Identifies one lineage of one cluster. etcd's cluster ID is not enough: it is derived from the
@@ -178,11 +188,10 @@ impl Manifest {
         }
         let head: Head = serde_json::from_slice(json)
             .map_err(|error| damaged(format!("is not a valid manifest: {error}")))?;
-        if head.format > name.format() {
+        if head.format > name.format() && head.format != HISTORY_FORMAT {
             let why = format!(
-                "has format {}, but this program reads up to {}; use a newer version",
-                head.format,
-                name.format()
+                "has format {}, which this program does not read; use a newer version",
+                head.format
             );
             return Err(damaged(why));
         }
@@ -245,6 +254,7 @@ mod tests {
             cluster_id: "00000000000000c1".into(),
             member_id: "00000000000000a1".into(),
             lineage: 0,
+            history: 0,
             etcd_version: "3.6.16".into(),
             revision: 7,
             taken: name().taken,

@@ -14,7 +14,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::encryption::Cipher;
 use crate::error::{Error, from_io};
-use crate::manifest::{Manifest, Name};
+use crate::history::NewestHistory;
+use crate::manifest::{ClusterLineage, HISTORY_FORMAT, Manifest, Name};
 use crate::plain::{UnpackError, write_atomically};
 use crate::progress::{Counted, Progress};
 use crate::space::{SpaceCheck, SpaceError};
@@ -52,6 +53,17 @@ pub struct Request {
     pub recipients: Vec<String>,
 }
 
+impl Request {
+    /// The lineage of its backups, if etcd has this ID.
+    pub(crate) fn cluster_lineage(&self, cluster_id: ClusterId) -> ClusterLineage {
+        ClusterLineage {
+            cluster_uid: self.cluster_uid.clone(),
+            cluster_id: cluster_id.to_string(),
+            lineage: self.lineage.max(1),
+        }
+    }
+}
+
 /// Takes a backup of a member, verifies it by reading it back, and only then writes its manifest.
 /// If the run already has a backup, that one is returned. No other backup is removed; see
 /// [`crate::prune()`].
@@ -72,7 +84,7 @@ pub async fn take(
     if let Some(existing) = deadline.limit(store.find_run(&request.id)).await? {
         return Ok(existing);
     }
-    let status = deadline.limit(check_source(etcd, request)).await?;
+    let (status, history) = deadline.limit(find_history(etcd, store, request)).await?;
     let db_size = u64::try_from(status.db_size).unwrap_or(0);
     space.check(db_size).map_err(Error::NoSpace)?;
     progress.start_stage(db_size);
@@ -85,7 +97,7 @@ pub async fn take(
     let committed = async {
         let sent = upload(etcd, store.writer(&name), cipher, space, deadline, progress).await?;
         let verified = deadline.limit(read_back(store, &name, cipher, progress, &sent)).await?;
-        let manifest = manifest(request, &name, status, verified);
+        let manifest = manifest(request, &name, status, history, verified);
         store.commit(&name, &manifest).await.map(|()| manifest)
     };
     match committed.await {
@@ -195,9 +207,15 @@ async fn space_runs_out(space: &dyn SpaceCheck) -> SpaceError {
     }
 }
 
-fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Verified) -> Manifest {
+fn manifest(
+    request: &Request,
+    name: &Name,
+    source: MemberStatus,
+    history: u32,
+    verified: Verified,
+) -> Manifest {
     Manifest {
-        format: name.format(),
+        format: if history == 0 { name.format() } else { HISTORY_FORMAT },
         backup: request.backup.clone(),
         id: request.id.clone(),
         cluster: request.cluster.clone(),
@@ -205,6 +223,7 @@ fn manifest(request: &Request, name: &Name, source: MemberStatus, verified: Veri
         cluster_id: source.cluster_id.to_string(),
         member_id: source.member_id.to_string(),
         lineage: request.lineage,
+        history,
         etcd_version: source.version,
         revision: source.revision,
         taken: name.taken,
@@ -244,6 +263,24 @@ async fn read_back(
         read.db_sha256
     );
     Err(Error::Damaged(format!("{why}: the store altered the data")))
+}
+
+/// Checks the member, and returns its status with the number of the history that its snapshot gets.
+/// An etcd that is behind a continuous backup was restored, so its snapshot begins the next history.
+async fn find_history(
+    etcd: &dyn Endpoint,
+    store: &Store,
+    request: &Request,
+) -> Result<(MemberStatus, u32), Error> {
+    let status = check_source(etcd, request).await?;
+    let newest = NewestHistory::find(store, request, status.cluster_id, 0).await?;
+    if !newest.is_recorded() {
+        return Ok((status, 0));
+    }
+    // A recorder may have stored later revisions since the first status.
+    let status = check_source(etcd, request).await?;
+    let has_gone_back = status.revision < newest.revision;
+    Ok((status, newest.number.saturating_add(has_gone_back.into())))
 }
 
 /// Checks that the member has the cluster's data: a linearizable read shows that it is part of a

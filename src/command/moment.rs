@@ -42,16 +42,25 @@ impl To {
         self.to.unwrap_or(Moment::Latest)
     }
 
-    /// Names the moment, or fails if the directory does not have it. Warns if the last one may not be
-    /// what the user expects.
+    /// Names the moment, or fails if the directory does not have it. Warns if it may not be what the
+    /// user expects.
     pub async fn describe(&self, dir: &Path) -> Result<String, Error> {
+        let catalog = &Catalog::of(&Store::directory(dir)?).await?;
         let zone = local_zone();
-        let catalog = Catalog::of(&Store::directory(dir)?).await?;
         let window = catalog.window_of(self.moment(), &zone)?;
-        if self.to.is_none() {
-            warn(&catalog);
+        let moment = self.to.unwrap_or(Moment::Time(window.until)).describe(&zone);
+        match catalog.ends().into_iter().find(|end| end.window == window) {
+            _ if self.to.is_none() => warn(catalog),
+            Some(end) if end.is_abandoned => {
+                errln!("Warning: {moment} is of an abandoned history; a later one has begun since")
+            }
+            Some(end) if end.precedes_gap => errln!(
+                "Warning: a gap follows {moment}; if etcd was restored in that gap, this is an \
+                 abandoned history"
+            ),
+            Some(_) | None => {}
         }
-        Ok(self.to.unwrap_or(Moment::Time(window.until)).describe(&zone))
+        Ok(moment)
     }
 
     /// Writes the plain snapshot of the moment to `out`.
@@ -62,10 +71,12 @@ impl To {
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Extracted, Error> {
-        let moment = self.describe(dir).await?;
         let store = Store::directory(dir)?.with_keys(keys);
+        // If this fails, the extraction fails too, and with advice that it has tried.
+        let described = self.describe(dir).await;
         let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
-        extracted.skipped.iter().for_each(|why| errln!("used an older snapshot, because {why}"));
+        let moment = described.unwrap_or_else(|_| self.moment().describe(&local_zone()));
+        extracted.skipped.iter().for_each(|why| errln!("used other files, because {why}"));
         errln!("extracted {moment}; the snapshot has revision {}", extracted.revision);
         Ok(extracted)
     }

@@ -117,6 +117,7 @@ mod tests {
                 cluster_id: id.into(),
                 member_id: "1".into(),
                 lineage: 1,
+                history: 0,
                 etcd_version: "3.6.16".into(),
                 revision: 1,
                 taken: name.taken,

@@ -1,15 +1,14 @@
 //! A copy in a bucket, with the recorders of two controllers.
 
-use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
 
 use etcd_operator_api::backup::Recording;
-use etcd_operator_backup::history::{Cap, Catalog, Segment};
+use etcd_operator_backup::history::{Cap, Catalog, Moment, Segment};
 use etcd_operator_backup::{Identities, Store};
 use etcd_operator_types::Timestamp;
 use object_store::path::Path;
 
-use crate::checks::{assert_current, assert_listed_moments, reaches_back_to, resident_mib};
+use crate::checks::{assert_current, assert_listed_moments, fold, reaches_back_to, resident_mib};
 use crate::clock::{self, DAY, HOUR, MINUTE, Ms, SECOND};
 use crate::etcd::{Etcd, Load};
 use crate::owner::Owner;
@@ -246,6 +245,59 @@ fn a_damaged_segment_is_not_downloaded_again_and_again() {
     });
 }
 
+#[test]
+fn earlier_lineages_and_abandoned_histories_stay_for_a_window_and_then_expire() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
+        let store = bucket.store();
+        let histories = async || {
+            let ends = Catalog::of(&store).await.unwrap().ends();
+            Vec::from_iter(ends.iter().map(|end| (end.cluster.lineage, end.history)))
+        };
+        bucket.owners.clear();
+        bucket.etcd.restore();
+        bucket.add_controllers().await;
+        clock::sleep(2 * HOUR).await;
+
+        // Both recorders are running, and must agree on the new history.
+        bucket.etcd.restore_by_hand();
+        clock::sleep(5 * MINUTE).await;
+        assert!(
+            fold(&store, Moment::Latest).await.unwrap()
+                <= bucket.etcd.revision_at(clock::elapsed())
+        );
+        bucket.fail_over(15 * SECOND).await;
+        let counts = bucket.record(20 * HOUR, 10 * SECOND).await;
+        assert!(counts.writes < 20 * 470, "both recorders write: {counts:?}");
+        assert_eq!(histories().await, [(2, 1), (2, 0), (1, 0)]);
+
+        bucket.calm(5 * HOUR).await;
+        assert_eq!(histories().await, [(2, 1)]);
+        let Catalog { segments, .. } = Catalog::of(&store).await.unwrap();
+        assert_eq!(segments.keys().next().unwrap().tag, segments.keys().next_back().unwrap().tag);
+    });
+}
+
+#[test]
+fn a_restored_copy_of_a_cluster_does_not_expire_the_original_that_still_records() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
+        bucket.owners.truncate(1);
+        let copy = Etcd::new(Load::Silent);
+        copy.restore();
+        let _owner = Owner::start(&copy, &bucket.memory, Cap::Tenth, &[]);
+        clock::sleep(DAY).await;
+        for _ in 0..30 {
+            clock::sleep(MINUTE).await;
+            let ends = Catalog::of(&bucket.store()).await.unwrap().ends();
+            assert!(
+                [1, 2].iter().all(|lineage| ends.iter().any(|end| end.cluster.lineage == *lineage)),
+                "{ends:?}"
+            );
+        }
+    });
+}
+
 fn run(load: Load, days: i64) {
     simulate(async |random| {
         let mut bucket = Bucket::start(load, Identities::default(), random).await;
@@ -257,10 +309,15 @@ fn run(load: Load, days: i64) {
                 requests(counts) as i64 <= (time + 3 * HOUR) / MINUTE * 30,
                 "{counts:?} in {time} ms"
             );
-            // Only the current lineage is merged, so a restore leaves up to an hour of segments.
-            let segments = Catalog::of(&bucket.store()).await.unwrap().segments;
-            let lineages = BTreeSet::from_iter(segments.keys().map(|it| &it.tag)).len();
-            assert!(objects < 1000 + 500 * lineages, "{objects} objects of {lineages} lineages");
+            // Only the current lineage is merged, so a restore leaves up to an hour of segments. They
+            // expire after a day of recording, which outages may stretch.
+            let now = clock::elapsed();
+            let restores =
+                (bucket.etcd.lineage_at(now) - bucket.etcd.lineage_at(now - 2 * DAY)) as usize;
+            assert!(
+                objects < 1000 + 500 * restores,
+                "{objects} objects after {restores} recent restores"
+            );
             bucket.disturb().await;
         }
     });

@@ -33,6 +33,23 @@ fn a_clock_that_was_ahead_at_the_start_gives_no_wrong_data_and_no_loop() {
 }
 
 #[test]
+fn the_newest_history_depends_neither_on_revisions_nor_on_the_clock() {
+    simulate(async |_| {
+        let etcd = Etcd::new(Load::Idle);
+        let disk = disk(LARGE, 50);
+        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(HOUR).await;
+        drop(owner);
+        etcd.restore_by_hand();
+        clock::set_error(-DAY);
+        let _owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+        clock::sleep(150 * SECOND).await;
+        let latest = fold(&disk.store(), Moment::Latest).await.unwrap();
+        assert_eq!(latest, etcd.revision_at(clock::elapsed()));
+    });
+}
+
+#[test]
 fn a_step_of_a_year_prunes_nothing() {
     simulate(async |_| {
         let (etcd, disk) = (Etcd::new(Load::Idle), disk(LARGE, 50));

@@ -26,6 +26,8 @@ pub const VALUE_BYTES: usize = 400;
 pub const DATABASE_BYTES: u64 = 200_000;
 const COMPACTED_AFTER: Ms = 10 * MINUTE;
 const SNAPSHOT_TIME: Ms = 20 * SECOND;
+/// The number of revisions that a restore by hand discards.
+const REWOUND: i64 = 50;
 const BURST_EVERY: Ms = 7 * HOUR;
 
 /// In real bytes, which are a thousand times those here.
@@ -101,15 +103,25 @@ pub struct Etcd {
     load: Load,
     /// When it was restored. Each restore raises the revision by a billion.
     restores: Arc<Mutex<Vec<Ms>>>,
+    /// When it was restored by hand, which keeps its ID and its lineage.
+    rewinds: Arc<Mutex<Vec<Ms>>>,
 }
 
 impl Etcd {
     pub fn new(load: Load) -> Self {
-        Self { load, restores: Arc::default() }
+        Self { load, restores: Arc::default(), rewinds: Arc::default() }
     }
 
     pub fn restore(&self) {
         self.restores.lock().unwrap().push(clock::elapsed());
+    }
+
+    pub fn restore_by_hand(&self) {
+        self.rewinds.lock().unwrap().push(clock::elapsed());
+    }
+
+    fn discarded_by(&self, time: Ms) -> i64 {
+        REWOUND * self.rewinds.lock().unwrap().partition_point(|at| *at <= time) as i64
     }
 
     pub fn lineage_at(&self, time: Ms) -> i64 {
@@ -118,6 +130,7 @@ impl Etcd {
 
     pub fn revision_at(&self, time: Ms) -> i64 {
         1000 + (self.lineage_at(time) - 1) * 1_000_000_000 + self.load.writes_by(time.max(0))
+            - self.discarded_by(time)
     }
 
     fn current(&self) -> i64 {
@@ -156,7 +169,9 @@ impl Source for Etcd {
     }
 
     fn changes(&self, start: i64) -> Answer<'_, Changes> {
-        let oldest = self.revision_at(clock::elapsed() - COMPACTED_AFTER);
+        let discarded = self.discarded_by(clock::elapsed());
+        let compaction = clock::elapsed() - COMPACTED_AFTER;
+        let oldest = self.revision_at(compaction) + self.discarded_by(compaction) - discarded;
         let is_compacted = start < oldest.max(self.current() / 1_000_000_000 * 1_000_000_000);
         let next = move |(etcd, number): (Self, i64)| async move {
             if is_compacted {
@@ -171,6 +186,9 @@ impl Source for Etcd {
             }
             while etcd.current() < number {
                 clock::sleep(etcd.load.pause_after(clock::elapsed())).await;
+                if etcd.discarded_by(clock::elapsed()) > discarded {
+                    return None;
+                }
             }
             // As over a network, the recorder's other work gets its turn.
             if number % 64 == 0 {

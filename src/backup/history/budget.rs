@@ -16,7 +16,7 @@ const BRIEF: Duration = Duration::from_secs(600);
 const MINUTE: Duration = Duration::from_secs(60);
 /// Changes are worth a new snapshot once they are as large as that, and have this size.
 const LEAST_CHANGE: u64 = 64 << 20;
-/// Giving up less than one part in so many of a disk helps nobody.
+/// A copy that cannot record keeps up to a hundredth of the disk: freeing that would not relieve it.
 const NEGLIGIBLE: u64 = 100;
 
 /// The space of one copy on a disk.
@@ -57,7 +57,7 @@ pub(super) struct Usage {
 /// What a copy may keep while something else fills its disk.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Shortage {
-    /// The most that it rightly had in each of the last minutes, and when that minute began.
+    /// The start of each of the last minutes, and the copy's largest permitted size in it.
     recent: VecDeque<(Instant, u64)>,
     /// What the disk allowed at the last measurement.
     admitted: Option<u64>,
@@ -93,8 +93,8 @@ impl Budget {
             Cap::Tenth => disk.total / 10,
             Cap::Bytes(bytes) => bytes,
         };
-        let (available, kept_free) =
-            (disk.free + stored + writing, self.threshold.on(disk) + 2 * database);
+        let available = disk.free + stored + writing;
+        let kept_free = self.threshold.on(disk) + 2 * database;
         let limit = cap.min(available.saturating_sub(kept_free) / 2);
         let mut room = Room {
             cap,
@@ -112,6 +112,7 @@ impl Budget {
 }
 
 impl Shortage {
+    /// The bytes that the copy may keep, even if its room has just become smaller.
     fn keeps(&mut self, room: &Room, disk: Disk) -> u64 {
         // What was stored since the last measurement was admitted by that one. A recorder that has
         // just started cannot know since when its room has been so small.
@@ -134,7 +135,7 @@ impl Usage {
         self.newest.max(self.snapshot) + self.snapshot
     }
 
-    /// Those, and a snapshot's worth of changes between them.
+    /// Two snapshots, and a snapshot's worth of changes between them.
     fn needed(self) -> u64 {
         self.two_snapshots() + self.snapshot
     }
@@ -188,7 +189,8 @@ impl Room {
     /// Says why something does not fit, and what would make it fit.
     pub(super) fn refusal(&self) -> SpaceError {
         let mib = |bytes: u64| bytes.div_ceil(1 << 20);
-        let (limit, needed) = (self.limit >> 20, mib(self.usage.needed()));
+        let limit = self.limit >> 20;
+        let needed = mib(self.usage.needed());
         let raise = format!("set spec.continuous.sizeLimit to {needed}Mi or more");
         let free = format!("free {} MiB on its disk", mib(self.missing));
         let remedy = match (self.cap < self.usage.needed(), self.missing > 0) {

@@ -57,7 +57,7 @@ impl Chain {
         let failed = |error| from_io("cannot store the changes for the node", &error);
         let mut out = store.object_writer(&name);
         let written = async {
-            let mut part = serde_json::to_vec(&head).map_err(|it| failed(it.into()))?.into();
+            let mut part = serde_json::to_vec(&head).map_err(|error| failed(error.into()))?.into();
             let read = |name: String| async move { store.get(&name).await };
             let mut rest =
                 futures::stream::iter(head.segments).map(read).buffered(CONCURRENT_READS);
@@ -94,7 +94,7 @@ impl Staged {
         let Head { revision, cut, recipients, db_bytes, db_sha256, segments } =
             serde_json::from_slice(&part(&mut bundle).await?).map_err(|_| invalid())?;
         keys.check(&recipients)?;
-        let mut staged = Self::new(out, (revision, cut), keys, space)?;
+        let mut staged = Self::new(out, revision, cut, keys, space)?;
         for name in segments {
             let segment = Segment::parse(&name).ok_or_else(invalid)?;
             staged.add(segment, part(&mut bundle).await?.into()).await?;
@@ -106,7 +106,8 @@ impl Staged {
 
 async fn part(bundle: &mut (impl AsyncRead + Unpin)) -> Result<Vec<u8>, Error> {
     let read = async {
-        let (length, mut bytes) = (bundle.read_u64().await?, Vec::new());
+        let length = bundle.read_u64().await?;
+        let mut bytes = Vec::new();
         match (&mut *bundle).take(length).read_to_end(&mut bytes).await? as u64 == length {
             true => Ok(bytes),
             false => Err(std::io::ErrorKind::UnexpectedEof.into()),

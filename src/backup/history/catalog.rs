@@ -1,21 +1,19 @@
 //! What a store can restore, according to its manifests and the names of its segments.
+//!
+//! Lineages order the backups of a cluster, histories those of a lineage, and revisions those of a
+//! history. Times order only what has none of these in common.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
-use etcd_operator_api::backup::Recording;
 use etcd_operator_types::Timestamp;
-use jiff::tz::TimeZone;
 
-use super::moment::Moment;
-use super::segment::{DIRECTORY, Segment, tag_of};
-use super::timeline::{LONGEST_PAUSE, reached, runs, timed_runs};
+use super::segment::Segment;
+use super::tag::{HistoryId, family_in, family_of, history_in, tag_of};
+use super::timeline::{Run, reached, runs, timed_runs};
+use super::window::Window;
 use crate::error::Error;
-use crate::manifest::ClusterLineage;
-use crate::store::{Backup, Store};
-
-/// A recorder whose last segment is so much older than another's has stopped.
-const OUTLASTED: Duration = Duration::from_secs(900);
+use crate::manifest::{ClusterLineage, Manifest, Name};
+use crate::store::Backup;
 
 /// The backups and the segments of a store.
 #[derive(Debug, Default)]
@@ -30,233 +28,163 @@ pub struct Catalog {
     pub(super) has_damaged: bool,
     /// Whether the oldest segments are missing above, because there are too many.
     pub(super) is_truncated: bool,
+    /// The snapshots that are missing above.
+    pub(super) unusable: Vec<Unusable>,
+    /// The segments that are missing above, because they were read and found damaged.
+    pub(super) damaged_segments: Vec<Segment>,
 }
 
-/// A time in which every moment can be restored.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Window {
-    /// The tag of its segments.
-    pub tag: String,
-    /// Its first revision.
-    pub first: i64,
-    /// Its last revision.
-    pub last: i64,
-    /// Its start.
-    pub from: Timestamp,
-    /// Its end.
-    pub until: Timestamp,
+/// A snapshot whose data or manifest is missing or damaged. It still shows how far etcd had come.
+#[derive(Debug)]
+pub(super) struct Unusable {
+    pub(super) name: Name,
+    pub(super) manifest: Option<Manifest>,
+    pub(super) why: String,
 }
 
-impl Window {
-    /// Its times in this zone, and its revisions.
-    #[must_use]
-    pub fn describe(&self, zone: &TimeZone) -> String {
-        // Both are rounded inwards, so that they can be given back as moments.
-        let time = |seconds: u64| {
-            let time = Timestamp::from_millis(seconds * 1000).to_jiff().unwrap_or_default();
-            time.display_with_offset(zone.to_offset(time))
-        };
-        let (from, until) = (self.from.as_millis().div_ceil(1000), self.until.as_millis() / 1000);
-        format!(
-            "{} to {} (revisions {} to {})",
-            time(from.min(until)),
-            time(until),
-            self.first,
-            self.last
-        )
-    }
-
-    /// How far a moment is from it: negative before it, and positive after it.
-    fn distance(&self, moment: Moment) -> i128 {
-        let outside = |at: i128, from: i128, to: i128| at - at.clamp(from, to.max(from));
-        match moment {
-            Moment::Latest => 0,
-            Moment::Revision(at) => outside(at.into(), self.first.into(), self.last.into()),
-            Moment::Time(at) => outside(
-                at.as_millis().into(),
-                self.from.as_millis().into(),
-                self.until.as_millis().into(),
-            ),
-        }
-    }
+/// The place of a backup among the others. The fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Order {
+    cluster_last_seen: Option<Timestamp>,
+    lineage: i64,
+    lineage_last_seen: Option<Timestamp>,
+    history: HistoryId,
+    revision: Option<i64>,
+    name: Name,
 }
 
 impl Catalog {
-    /// Orders the backups by their lineage, and then by their revision. Times order only what has
-    /// nothing else in common.
+    /// Orders the backups, oldest first.
     pub(super) fn sort(&mut self) {
-        let (mut clusters, mut lineages) = (BTreeMap::new(), BTreeMap::new());
-        for Backup { manifest, .. } in &self.backups {
-            let of_cluster = clusters.entry(manifest.cluster_uid.clone()).or_insert(manifest.taken);
-            *of_cluster = manifest.taken.max(*of_cluster);
-            let of_lineage = lineages.entry(manifest.cluster_lineage()).or_insert(manifest.taken);
-            *of_lineage = manifest.taken.max(*of_lineage);
+        let mut clusters = BTreeMap::new();
+        let mut lineages = BTreeMap::new();
+        for backup in &self.backups {
+            let recorded =
+                self.segments_of(&tag_of(&backup.manifest)).next_back().map(|last| last.until);
+            let seen = reached(backup).max(recorded.unwrap_or_default());
+            let of_cluster = clusters.entry(backup.manifest.cluster_uid.clone()).or_insert(seen);
+            *of_cluster = seen.max(*of_cluster);
+            let of_lineage = lineages.entry(backup.manifest.cluster_lineage()).or_insert(seen);
+            *of_lineage = seen.max(*of_lineage);
         }
         let recorded = self.recorded();
         self.backups.sort_by_cached_key(|Backup { name, manifest }| {
-            let lineage = manifest.cluster_lineage();
-            let times =
-                (clusters.get(&lineage.cluster_uid), lineage.lineage, lineages.get(&lineage));
-            let revision = recorded.contains(&lineage).then_some(manifest.revision);
-            (times, lineage, revision, name.clone())
+            let history = HistoryId::of(manifest);
+            Order {
+                cluster_last_seen: clusters.get(&manifest.cluster_uid).copied(),
+                lineage: history.cluster.lineage,
+                lineage_last_seen: lineages.get(&history.cluster).copied(),
+                revision: recorded.contains(&history.cluster).then_some(manifest.revision),
+                history,
+                name: name.clone(),
+            }
         });
     }
 
-    /// The lineages of the backups, oldest first.
-    pub(super) fn lineages(&self) -> Vec<ClusterLineage> {
-        let mut all = Vec::from_iter(self.backups.iter().map(|it| it.manifest.cluster_lineage()));
+    /// The histories of the backups, oldest first.
+    pub(super) fn histories(&self) -> Vec<HistoryId> {
+        let mut all =
+            Vec::from_iter(self.backups.iter().map(|backup| HistoryId::of(&backup.manifest)));
         all.dedup();
         all
     }
 
-    /// The lineages that have segments. In the others, etcd may have been restored by hand to a
-    /// lower revision, which a recorder would have refused.
-    fn recorded(&self) -> BTreeSet<ClusterLineage> {
-        let all = self.backups.iter().map(|it| &it.manifest);
-        let recorded = all.filter(|it| self.segments_of(&tag_of(it)).next().is_some());
-        recorded.map(|it| it.cluster_lineage()).collect()
+    /// The history of a tag, if any manifest is of its family.
+    pub(super) fn history_of(&self, tag: &str) -> Option<HistoryId> {
+        let relative = self.manifests().find(|manifest| family_of(manifest) == family_in(tag))?;
+        Some(HistoryId { cluster: relative.cluster_lineage(), number: history_in(tag) })
+    }
+
+    /// The lineages that have a continuous backup. In the others a restore by hand begins no new
+    /// history, so their revisions order nothing.
+    pub(super) fn recorded(&self) -> BTreeSet<ClusterLineage> {
+        let is_recorded = |manifest: &&Manifest| {
+            manifest.history > 0 || self.segments_of(&tag_of(manifest)).next().is_some()
+        };
+        self.manifests().filter(is_recorded).map(Manifest::cluster_lineage).collect()
+    }
+
+    /// All manifests that could be read, also those whose data is unusable.
+    pub(super) fn manifests(&self) -> impl Iterator<Item = &Manifest> {
+        let of_unusable = self.unusable.iter().filter_map(|snapshot| snapshot.manifest.as_ref());
+        self.backups.iter().map(|backup| &backup.manifest).chain(of_unusable)
+    }
+
+    /// Forgets the snapshots whose manifests are not wanted.
+    pub(super) fn retain_snapshots(&mut self, is_wanted: impl Fn(&Manifest) -> bool) {
+        self.backups.retain(|backup| is_wanted(&backup.manifest));
+        self.unusable.retain(|snapshot| snapshot.manifest.as_ref().is_none_or(&is_wanted));
     }
 
     /// The size of the snapshots and the segments.
     pub(super) fn bytes(&self) -> u64 {
-        self.backups.iter().map(|it| &it.manifest.bytes).chain(self.segments.values()).sum()
+        self.backups.iter().map(|backup| &backup.manifest.bytes).chain(self.segments.values()).sum()
     }
 
     /// The backups with this tag, oldest first.
     pub(super) fn backups_of(&self, wanted: &str) -> impl DoubleEndedIterator<Item = &Backup> {
-        self.backups.iter().filter(move |it| tag_of(&it.manifest) == wanted)
+        self.backups.iter().filter(move |backup| tag_of(&backup.manifest) == wanted)
     }
 
     /// The segments with this tag, in order.
-    pub(super) fn segments_of(&self, tag: &str) -> impl Iterator<Item = &Segment> {
-        let (from, until) = (Timestamp::EPOCH, Timestamp::EPOCH);
-        let first =
-            Segment { tag: tag.into(), after: 0, last: 0, from, until, is_encrypted: false };
-        self.segments.range(first..).map(|(it, _)| it).take_while(move |it| it.tag == tag)
+    pub(super) fn segments_of<'a>(
+        &'a self,
+        tag: &str,
+    ) -> impl DoubleEndedIterator<Item = &'a Segment> + use<'a> {
+        let bound = |after| Segment {
+            tag: tag.into(),
+            after,
+            last: 0,
+            from: Timestamp::EPOCH,
+            until: Timestamp::EPOCH,
+            is_encrypted: false,
+        };
+        self.segments.range(bound(0)..bound(i64::MAX)).map(|(segment, _)| segment)
     }
 
     /// The windows, oldest first. A backup outside of all has one of its own.
     #[must_use]
     pub fn windows(&self) -> Vec<Window> {
-        let snapshots = Vec::from_iter(self.backups.iter().map(|it| (tag_of(&it.manifest), it)));
+        let snapshots =
+            Vec::from_iter(self.backups.iter().map(|backup| (tag_of(&backup.manifest), backup)));
         let mut all = Vec::new();
         for run in runs(self.segments.keys()) {
             let revisions = run.whole.after..=run.whole.last;
-            let is_inside = |(tag, it): &&(String, &Backup)| {
-                *tag == run.whole.tag && revisions.contains(&it.manifest.revision)
-            };
-            let Some((_, base)) = snapshots.iter().find(is_inside) else { continue };
+            let oldest_inside = snapshots.iter().find(|(tag, backup)| {
+                *tag == run.whole.tag && revisions.contains(&backup.manifest.revision)
+            });
+            let Some((_, base)) = oldest_inside else { continue };
             for timed in timed_runs(run.parts) {
-                let Segment { tag, after, last, from, until, .. } = timed.whole.clone();
-                let first = after.max(base.manifest.revision);
-                let from = if first == after { from } else { timed.time_of(first, reached(base)) };
-                all.extend(
-                    (first <= last).then_some((*base, Window { tag, first, last, from, until })),
-                );
+                all.extend(window_from(base, &timed).map(|window| (*base, window)));
             }
         }
         for (tag, backup) in snapshots {
-            let (first, time) = (backup.manifest.revision, reached(backup));
-            if !all.iter().any(|(_, it)| it.tag == tag && (it.first..=it.last).contains(&first)) {
+            let first = backup.manifest.revision;
+            let time = reached(backup);
+            if !all.iter().any(|(_, window)| window.tag == tag && window.has(first)) {
                 all.push((backup, Window { tag, first, last: first, from: time, until: time }));
             }
         }
-        let (lineages, recorded) = (self.lineages(), self.recorded());
+        let histories = self.histories();
+        let recorded = self.recorded();
         all.sort_by_cached_key(|(base, window)| {
-            let lineage = base.manifest.cluster_lineage();
-            let revision = recorded.contains(&lineage).then_some(window.last);
-            (lineages.iter().position(|it| *it == lineage), revision, window.until, window.last)
+            let history = HistoryId::of(&base.manifest);
+            let rank = histories.iter().position(|other| *other == history);
+            let revision = recorded.contains(&history.cluster).then_some(window.last);
+            (rank, revision, window.until, window.last)
         });
         all.into_iter().map(|(_, window)| window).collect()
     }
 
-    /// What a user who asks for the newest moment might not expect: that it is not of the only cluster
-    /// here, or that there are newer changes to which no snapshot leads.
-    #[must_use]
-    pub fn warnings(&self) -> Vec<String> {
-        let mut all = Vec::new();
-        let Some(newest) = self.backups.last() else { return all };
-        let newest = &newest.manifest;
-        // A restore by the operator gives a cluster another ID too, and a higher lineage.
-        let is_foreign = |it: &ClusterLineage| {
-            it.cluster_uid != newest.cluster_uid
-                || it.lineage == newest.lineage.max(1) && it.cluster_id != newest.cluster_id
-        };
-        if let Some(other) = self.lineages().into_iter().rfind(is_foreign) {
-            all.push(format!(
-                "there are backups of several etcd clusters here; the newest moment is of {}, and not \
-                 of {}",
-                newest.cluster_id, other.cluster_id
-            ));
-        }
-        all.extend(self.unreachable());
-        all
-    }
-
-    /// Describes the newest changes, if no snapshot leads to them.
-    #[must_use]
-    pub fn unreachable(&self) -> Option<String> {
-        let window = self.windows().pop()?;
-        let last = self.segments_of(&window.tag).map(|it| it.last).max()?;
-        (last > window.last).then(|| {
-            format!(
-                "the revisions {} to {last} cannot be restored, because a segment or a snapshot before \
-                 them is missing; if this is a copy, copy it again",
-                window.last + 1
-            )
-        })
-    }
-
-    /// The newest window with this moment.
-    ///
-    /// # Errors
-    /// When there is none, two clusters have one, or the clock showed that time twice. The text
-    /// names the nearest ones.
-    pub fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
-        let all = self.windows();
-        let window = find(&all, moment, zone)?;
-        let cluster =
-            |it: &Window| self.backups_of(&it.tag).next().map(|it| &it.manifest.cluster_id);
-        let rivals = all.iter().filter(|it| {
-            let overlap = it.until.min(window.until).since(it.from.max(window.from));
-            overlap > LONGEST_PAUSE && it.distance(moment) == 0
-        });
-        for other in rivals {
-            let precedes = other.last <= window.first && other.first < window.last;
-            if precedes && cluster(other) == cluster(&window) && matches!(moment, Moment::Time(_)) {
-                return Err(Error::Config(format!(
-                    "the recorder's clock was set back, and showed that time twice: in {}, and in \
-                     {}; name a revision instead",
-                    other.describe(zone),
-                    window.describe(zone)
-                )));
-            }
-            // A cluster that was restored from this store onto other machines records into it too.
-            // After a restore in place, a clock that was set back looks the same until it catches up.
-            let has_ended = moment == Moment::Latest && window.until.since(other.until) > OUTLASTED;
-            if cluster(other) != cluster(&window) && !has_ended {
-                let named = |it: &Window| {
-                    format!("{} ({DIRECTORY}/{}-*)", cluster(it).map_or("", |id| id), it.tag)
-                };
-                return Err(Error::Config(format!(
-                    "the etcd clusters {} and {} have both recorded here at that time, or the clock \
-                     was set back after a restore. Name a revision, such as {} for the end of the \
-                     first; if both have it, remove the files of the wrong one from a copy",
-                    named(&window),
-                    named(other),
-                    window.last
-                )));
-            }
-        }
-        Ok(window)
-    }
-
     /// The fewest segments with all revisions after one and up to another, if none is missing.
     pub(super) fn cover(&self, tag: &str, mut after: i64, last: i64) -> Option<Vec<&Segment>> {
-        let (mut chosen, mut rest) = (Vec::new(), self.segments_of(tag).peekable());
+        let mut chosen = Vec::new();
+        let mut rest = self.segments_of(tag).peekable();
         while after < last {
-            let starting = std::iter::from_fn(|| rest.next_if(|it| it.after <= after));
-            let best = starting.max_by_key(|it| it.last).filter(|it| it.last > after)?;
+            let starting = std::iter::from_fn(|| rest.next_if(|segment| segment.after <= after));
+            let best = starting
+                .max_by_key(|segment| segment.last)
+                .filter(|segment| segment.last > after)?;
             after = best.last;
             chosen.push(best);
         }
@@ -264,63 +192,10 @@ impl Catalog {
     }
 }
 
-/// Waits until the store has a moment, which may be only seconds old.
-///
-/// # Errors
-/// When no window has it, once a recorder on a busy machine would have stored it.
-pub async fn until_recorded(store: &Store, moment: Moment, zone: &TimeZone) -> Result<(), Error> {
-    let started = tokio::time::Instant::now();
-    loop {
-        let catalog = Catalog::of(store).await?;
-        // If the clock was set back, an older window may have the same time.
-        let has_arrived = catalog.windows().pop().is_some_and(|it| it.distance(moment) <= 0);
-        if has_arrived || started.elapsed() >= 2 * super::RECORDING_DELAY {
-            return find(&catalog.windows(), moment, zone).map(drop);
-        }
-        tokio::time::sleep(Duration::from_millis(250)).await;
-    }
-}
-
-/// Checks that one of the copies has a moment, according to their reports.
-///
-/// # Errors
-/// As for [`Catalog::window_of`].
-pub fn check_reported(
-    copies: &[Recording],
-    moment: Moment,
-    now: Timestamp,
-    zone: &TimeZone,
-) -> Result<(), Error> {
-    let mut all = Vec::new();
-    for copy in copies {
-        all.extend(copy.windows.iter().zip(copy.times(now)).map(|(it, (from, until))| {
-            let last = match moment {
-                // The report is some minutes old.
-                Moment::Revision(revision) if until >= now => revision.max(it.last_revision),
-                _ => it.last_revision,
-            };
-            Window { tag: String::new(), first: it.first_revision, last, from, until }
-        }));
-    }
-    find(&all, moment, zone).map(drop)
-}
-
-fn find(all: &[Window], moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
-    if let Some(window) = all.iter().rfind(|it| it.distance(moment) == 0) {
-        return Ok(window.clone());
-    }
-    let nearest = |sign: i128| {
-        let side = all.iter().filter(|it| it.distance(moment).signum() == sign);
-        side.min_by_key(|it| it.distance(moment).abs()).map(|it| it.describe(zone))
-    };
-    Err(Error::Config(match (nearest(1), nearest(-1)) {
-        (Some(before), Some(after)) => {
-            format!("that moment is in a gap; the nearest windows are {before}, and {after}")
-        }
-        (Some(last), None) => format!("that moment is after the last window, which is {last}"),
-        (None, Some(first)) => {
-            format!("that moment is before the first window, which is {first}")
-        }
-        (None, None) => "there is no backup".into(),
-    }))
+/// The part of a timed run that does not precede the snapshot.
+fn window_from(base: &Backup, timed: &Run<'_>) -> Option<Window> {
+    let Segment { tag, after, last, from, until, .. } = timed.whole.clone();
+    let first = after.max(base.manifest.revision);
+    let from = if first == after { from } else { timed.time_of(first, reached(base)) };
+    (first <= last).then_some(Window { tag, first, last, from, until })
 }

@@ -15,7 +15,7 @@ use tokio::io::AsyncRead;
 use super::fold::{Fold, FoldError};
 use super::part::Part;
 use super::question::{Answer, Question};
-use super::segment::Segment;
+use super::segment::{Reader, Segment};
 use crate::encryption::Identities;
 use crate::error::Error;
 use crate::manifest::Name;
@@ -23,6 +23,9 @@ use crate::plain::{Expected, UnpackError, make_plain, unpack};
 use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
 use crate::store::{Backup, Store};
 use crate::take::take_plain;
+
+/// The name of the result among the staged files.
+const FOLDED: &str = "out.db";
 
 /// A chain in a store.
 #[derive(Clone, Debug)]
@@ -34,6 +37,24 @@ pub struct Chain {
     /// Where it ends, at the latest.
     pub revision: i64,
     pub(super) cut: Option<Cut>,
+    pub(super) witness: Option<Box<Witness>>,
+}
+
+/// A later snapshot that shows whether a chain is of one history. The recorders of releases up to
+/// 0.4.0 sometimes resumed without a comparison, and their segments have no tails.
+#[derive(Clone, Debug)]
+pub(super) struct Witness {
+    /// The segments with which a recorder has resumed.
+    pub(super) resumptions: Vec<Segment>,
+    pub(super) snapshot: Backup,
+    /// The chain to that snapshot's revision.
+    pub(super) chain: Chain,
+}
+
+/// A finished snapshot in a temporary file, which is removed unless it is kept.
+pub(super) struct Folded {
+    staged: Staged,
+    pub(super) extracted: Extracted,
 }
 
 /// The end of a chain as a time. Only the segments tell its revision, and they may need a key.
@@ -64,11 +85,16 @@ pub struct Extracted {
     pub db_bytes: u64,
     /// The SHA-256 of the database, in hex.
     pub db_sha256: String,
-    /// Why newer snapshots could not be used.
+    /// Why the nearest snapshots could not be used.
     pub skipped: Vec<String>,
 }
 
 impl Chain {
+    pub(super) fn new(snapshot: &Backup, segments: &[&Segment], revision: i64) -> Self {
+        let segments = segments.iter().copied().cloned().collect();
+        Self { snapshot: snapshot.clone(), segments, revision, cut: None, witness: None }
+    }
+
     /// Unpacks its snapshot into the directory that has the name of `out` with the extension `part`.
     /// The segments of a bucket are copied there too.
     ///
@@ -81,7 +107,38 @@ impl Chain {
         space: &DiskReserve,
     ) -> Result<Staged, FoldError> {
         store.keys.check(&self.snapshot.manifest.recipients)?;
-        let mut staged = Staged::new(out, (self.revision, self.cut), &store.keys, space)?;
+        if let Some(witness) = &self.witness {
+            match witness.confirm(store, out, space).await {
+                // Damage to the witness says nothing about this chain, whose own is found below.
+                Ok(()) | Err(FoldError::Other(Error::Damaged(_))) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        self.stage_files(store, out, space).await
+    }
+
+    /// Checks that it ends in the state of a later snapshot. A difference is a [`FoldError::Base`].
+    pub(super) async fn compare_with(
+        &self,
+        later: &Backup,
+        store: &Store,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<(), FoldError> {
+        let staged = self.stage_files(store, out, space).await?;
+        let inside = staged.space.dir.join("later");
+        let later = Self::new(later, &[], self.revision).stage_files(store, &inside, space).await;
+        let later = later.map_err(Error::from)?;
+        staged.compare(&later.base()).await.map(drop)
+    }
+
+    async fn stage_files(
+        &self,
+        store: &Store,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<Staged, FoldError> {
+        let mut staged = Staged::new(out, self.revision, self.cut, &store.keys, space)?;
         // A recorder may merge or prune all this soon, so the slow unpacking comes last.
         let parts = Part::open(store, &self.segments).await?;
         let rest = self.segments.iter().skip(parts.len());
@@ -95,10 +152,40 @@ impl Chain {
     }
 }
 
+impl Witness {
+    /// Compares the chain with the snapshot, unless each of its joints has a tail for the fold to check.
+    async fn confirm(
+        &self,
+        store: &Store,
+        out: &Path,
+        space: &DiskReserve,
+    ) -> Result<(), FoldError> {
+        for segment in &self.resumptions {
+            let plain = segment.decrypt(store.get(&segment.name()).await?, &store.keys)?;
+            let has_tail = !Reader::open(segment, &plain)?.follows.digests.is_empty();
+            if !has_tail {
+                return self.chain.compare_with(&self.snapshot, store, out, space).await;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Folded {
+    /// Moves the snapshot to `out`, durably.
+    pub(super) fn keep(self, out: &Path) -> Result<Extracted, FoldError> {
+        let dir = &self.staged.space.dir;
+        std::fs::rename(dir.join(FOLDED), out)?;
+        File::open(dir.join(".."))?.sync_all()?;
+        Ok(self.extracted)
+    }
+}
+
 impl Staged {
     pub(super) fn new(
         out: &Path,
-        (revision, cut): (i64, Option<Cut>),
+        revision: i64,
+        cut: Option<Cut>,
         keys: &Identities,
         space: &DiskReserve,
     ) -> Result<Self, Error> {
@@ -133,7 +220,7 @@ impl Staged {
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Self, FoldError> {
-        let mut staged = Self::new(out, (0, None), &Identities::default(), space)?;
+        let mut staged = Self::new(out, 0, None, &Identities::default(), space)?;
         let taken = take_plain(etcd, &staged.base(), &[], &staged.space).await;
         taken.map_err(|error| Error::Source(error.to_string()))?;
         staged.revision = Db::open(&staged.base())?.revision()?;
@@ -150,7 +237,7 @@ impl Staged {
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Self, FoldError> {
-        let mut staged = Self::new(out, (0, None), keys, space)?;
+        let mut staged = Self::new(out, 0, None, keys, space)?;
         let made = make_plain(file, keys, &staged.base(), &staged.space).await;
         made.map_err(|error| Error::Config(error.to_string()))?;
         staged.revision = Db::open(&staged.base())?.revision()?;
@@ -170,7 +257,7 @@ impl Staged {
         let unknown = || Error::Config(format!("{file} is not named <time>-<id>{}", crate::DATA));
         let name = Name::parse(file).ok_or_else(unknown)?;
         let snapshot = Backup { manifest: store.manifest(&name).await?, name };
-        let chain = Chain { snapshot, segments: Vec::new(), revision: 0, cut: None };
+        let chain = Chain::new(&snapshot, &[], 0);
         let mut staged = chain.stage(store, out, space).await?;
         staged.revision = Db::open(&staged.base())?.revision()?;
         Ok(staged)
@@ -228,6 +315,10 @@ impl Staged {
             Err(UnpackError::Snapshot { source: Error::Damaged(why), .. }) => {
                 Err(FoldError::Base(format!("is damaged: {why}")))
             }
+            // The keys were checked against the manifest before.
+            Err(UnpackError::Snapshot { source: Error::Key(_), .. }) => {
+                Err(FoldError::Base("is damaged: its recipient's key does not open it".into()))
+            }
             Err(UnpackError::Mismatch(_)) => {
                 Err(FoldError::Base("does not match its manifest".into()))
             }
@@ -241,18 +332,31 @@ impl Staged {
     /// # Errors
     /// When the snapshot or a segment is damaged, or space runs out.
     pub async fn write(self, out: &Path) -> Result<Extracted, FoldError> {
+        self.folded().await?.keep(out)
+    }
+
+    pub(super) async fn folded(self) -> Result<Folded, FoldError> {
         // If this future is dropped, the thread finishes, and removes its file with the directory.
-        let (staged, (db_bytes, db_sha256)) = blocking(move || {
+        blocking(move || {
             let mut options = File::options();
             options.read(true).write(true).create_new(true).mode(0o600);
-            let file = options.open(self.space.dir.join("out.db"))?;
-            let written = self.fold(&self.base()).write(file, &self.space)?;
-            Ok((self, written))
+            let file = options.open(self.space.dir.join(FOLDED))?;
+            let (db_bytes, db_sha256) = self.fold(&self.base()).write(file, &self.space)?;
+            let extracted =
+                Extracted { revision: self.revision, db_bytes, db_sha256, skipped: Vec::new() };
+            Ok(Folded { staged: self, extracted })
         })
-        .await?;
-        std::fs::rename(staged.space.dir.join("out.db"), out)?;
-        File::open(staged.space.dir.join(".."))?.sync_all()?;
-        Ok(Extracted { revision: staged.revision, db_bytes, db_sha256, skipped: Vec::new() })
+        .await
+    }
+
+    /// Reads all records, which checks the joints.
+    pub(super) async fn check(self) -> Result<(), FoldError> {
+        blocking(move || {
+            let base = self.base();
+            let fold = self.fold(&base);
+            fold.records(&Db::open(&base)?, fold.compacted()?, &mut |_| Ok(()))
+        })
+        .await
     }
 
     /// Checks that a later plain snapshot had the same keys, values and versions at its revision.
@@ -267,7 +371,8 @@ impl Staged {
             if other.compacted()? > self.revision {
                 return Ok(None);
             }
-            let (folded, stored) = (self.fold(&self.base()).digests()?, other.digests()?);
+            let folded = self.fold(&self.base()).digests()?;
+            let stored = other.digests()?;
             let same = folded.iter().zip(&stored).take_while(|(a, b)| a == b).count();
             match [folded.get(same), stored.get(same)].into_iter().flatten().min() {
                 None => Ok(Some(self.revision)),

@@ -1,21 +1,22 @@
-//! Finds the chain of a moment, and writes its plain snapshot.
+//! Writes the plain snapshot of a moment, from the first chain that turns out to be intact.
+//!
+//! If there is none, no other moment is returned in its place. The error names the newest moment that
+//! can be restored, which is found by trying.
 
 use std::path::Path;
 
-use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
-use super::catalog::{Catalog, Window};
-use super::chain::{Chain, Cut, Extracted};
+use super::catalog::Catalog;
+use super::chain::{Chain, Extracted, Folded};
+use super::ends::End;
 use super::fold::FoldError;
 use super::moment::Moment;
-use super::segment::{Segment, tag_of};
-use super::timeline::timed_runs;
+use super::window::Window;
 use crate::error::{Error, FailureReason};
-use crate::manifest::Manifest;
 use crate::plain::UnpackError;
 use crate::space::DiskReserve;
-use crate::store::{Backup, Store};
+use crate::store::Store;
 
 /// How often the store is listed, if a recorder merges the segments that are being read.
 const ATTEMPTS: u32 = 3;
@@ -31,23 +32,51 @@ pub async fn extract(
     out: &Path,
     space: &DiskReserve,
 ) -> Result<Extracted, Error> {
-    if out.exists() {
-        return Err(Error::Config(UnpackError::OutputExists(out.to_owned()).to_string()));
+    let work = &Extraction::new(store, out, space)?;
+    match despite_merges(|| work.fold_moment(moment, zone)).await {
+        Ok(folded) => Ok(folded.keep(out)?),
+        Err(Error::Damaged(why)) => Err(Error::Damaged(format!("{why}. {}", work.advice().await))),
+        Err(error) => Err(error),
     }
-    despite_merges(|| async move {
-        let mut skipped = Vec::new();
-        for chain in Catalog::of(store).await?.chains(moment, zone)? {
-            match async { chain.stage(store, out, space).await?.write(out).await }.await {
-                Ok(extracted) => return Ok(Extracted { skipped, ..extracted }),
-                Err(FoldError::Base(why)) => {
-                    skipped.push(format!("{} {why}", chain.snapshot.name.data()))
-                }
-                Err(FoldError::Other(error)) => return Err(error),
-            }
-        }
-        Err(Error::Damaged(format!("no snapshot leads to that moment: {}", skipped.join("; "))))
-    })
-    .await
+}
+
+/// Like [`extract`], for the end of a window, whatever else the store has or lacks.
+///
+/// # Errors
+/// When a segment is damaged, no snapshot is usable, or space runs out.
+pub async fn extract_end(
+    store: &Store,
+    end: &End,
+    out: &Path,
+    space: &DiskReserve,
+) -> Result<Extracted, Error> {
+    let work = &Extraction::new(store, out, space)?;
+    let folded = despite_merges(|| async move {
+        work.fold_revision(Catalog::of(store).await?, &end.window, end.revision).await
+    });
+    Ok(folded.await?.keep(out)?)
+}
+
+/// Like [`extract_end`], but if that end is damaged, it takes the last intact revision of its window.
+///
+/// # Errors
+/// When nothing of the window is intact, or space runs out.
+pub async fn extract_intact(
+    store: &Store,
+    end: &End,
+    out: &Path,
+    space: &DiskReserve,
+) -> Result<Extracted, Error> {
+    let damage = match extract_end(store, end, out, space).await {
+        Err(damage @ Error::Damaged(_)) => damage,
+        result => return result,
+    };
+    let mut catalog = Catalog::of(store).await?;
+    catalog.drop_damaged(store).await?;
+    let is_inside =
+        |intact: &End| intact.window.tag == end.window.tag && end.window.has(intact.revision);
+    let intact = catalog.ends().into_iter().find(is_inside).ok_or(damage)?;
+    extract_end(store, &intact, out, space).await
 }
 
 /// Repeats work that starts with a listing, if an object has disappeared since.
@@ -66,58 +95,143 @@ pub async fn despite_merges<T, F: Future<Output = Result<T, Error>>>(
     work().await
 }
 
-impl Catalog {
-    /// The chains that lead to a moment, the shortest first.
-    ///
-    /// # Errors
-    /// When the moment is in no window.
-    pub fn chains(&self, moment: Moment, zone: &TimeZone) -> Result<Vec<Chain>, Error> {
-        let window = self.window_of(moment, zone)?;
-        let to = |revision| {
-            let newest_first = self.backups_of(&window.tag).rev();
-            Vec::from_iter(newest_first.filter_map(|snapshot| self.chain(snapshot, revision)))
-        };
-        let time = match moment {
-            Moment::Latest => return Ok(to(window.last)),
-            Moment::Revision(revision) => return Ok(to(revision)),
-            Moment::Time(time) => time,
-        };
-        let (least, open) = self.known_at(&window, time);
-        let most = open.iter().map(|it| it.last).fold(least, i64::max).min(window.last);
-        let mut chains = to(most);
-        chains.retain(|chain| chain.snapshot.manifest.revision <= least);
-        for chain in &mut chains {
-            // Another recorder may have received a revision earlier.
-            let others = open.iter().filter(|it| !chain.segments.contains(it));
-            chain.segments.extend(Vec::from_iter(others.map(|it| (*it).clone())));
-            chain.cut = Some(Cut { time, least });
+/// Where snapshots are folded from and to.
+pub(super) struct Extraction<'a> {
+    store: &'a Store,
+    out: &'a Path,
+    space: &'a DiskReserve,
+}
+
+impl<'a> Extraction<'a> {
+    pub(super) fn new(
+        store: &'a Store,
+        out: &'a Path,
+        space: &'a DiskReserve,
+    ) -> Result<Self, Error> {
+        if out.exists() {
+            return Err(Error::Config(UnpackError::OutputExists(out.to_owned()).to_string()));
         }
-        Ok(chains)
+        Ok(Self { store, out, space })
     }
 
-    /// The chain from the previous snapshot to this one, unless there is a gap.
-    #[must_use]
-    pub fn chain_to(&self, later: &Manifest) -> Option<Chain> {
-        let tag = tag_of(later);
-        let previous = self.backups_of(&tag).rfind(|it| it.manifest.revision < later.revision)?;
-        self.chain(previous, later.revision)
+    pub(super) async fn fold_moment(
+        &self,
+        moment: Moment,
+        zone: &TimeZone,
+    ) -> Result<Folded, Error> {
+        let catalog = Catalog::of(self.store).await?;
+        if moment == Moment::Latest
+            && let Some(why) = catalog.unreachable()
+        {
+            return Err(Error::Damaged(why));
+        }
+        let window = catalog.window_of(moment, zone)?;
+        match moment {
+            Moment::Latest => {
+                self.check_late_snapshot(&catalog, &window).await?;
+                self.fold_revision(catalog, &window, window.last).await
+            }
+            Moment::Revision(revision) => self.fold_revision(catalog, &window, revision).await,
+            Moment::Time(_) => self.fold_first(catalog.chains_in(&window, moment)).await,
+        }
     }
 
-    fn chain(&self, snapshot: &Backup, revision: i64) -> Option<Chain> {
-        let first = Some(snapshot.manifest.revision).filter(|first| *first <= revision)?;
-        let segments = self.cover(&tag_of(&snapshot.manifest), first, revision)?;
-        let segments = segments.into_iter().cloned().collect();
-        Some(Chain { snapshot: snapshot.clone(), segments, revision, cut: None })
+    async fn fold_revision(
+        &self,
+        mut catalog: Catalog,
+        window: &Window,
+        revision: i64,
+    ) -> Result<Folded, Error> {
+        let moment = Moment::Revision(revision);
+        let why = match self.fold_first(catalog.chains_in(window, moment)).await {
+            Err(Error::Damaged(why)) => why,
+            result => return result,
+        };
+        // Another recorder's segments may have the damaged revisions, and so may a later snapshot.
+        catalog.drop_damaged(self.store).await?;
+        let mut detours = Vec::new();
+        if !catalog.damaged_segments.is_empty() {
+            detours = catalog.chains_in(window, moment);
+        }
+        detours.extend(catalog.chain_back(window, revision));
+        match self.fold_first(detours).await {
+            Ok(mut folded) => {
+                folded.extracted.skipped = vec![why];
+                Ok(folded)
+            }
+            Err(Error::Damaged(_)) => Err(Error::Damaged(why)),
+            Err(error) => Err(error),
+        }
     }
 
-    /// A revision that had been reached by this time, and the segments that were open then.
-    fn known_at(&self, window: &Window, time: Timestamp) -> (i64, Vec<&Segment>) {
-        let overlaps = |it: &&Segment| it.last >= window.first && it.after <= window.last;
-        // The segments of another timed run may have the same times, by another clock.
-        let runs = timed_runs(self.segments_of(&window.tag)).into_iter();
-        let own = runs.filter(|it| (it.whole.last, it.whole.until) == (window.last, window.until));
-        let started = own.flat_map(|it| it.parts).filter(overlaps).filter(|it| it.from <= time);
-        let (closed, open): (Vec<_>, Vec<_>) = started.partition(|it| it.until <= time);
-        (closed.iter().map(|it| it.last).fold(window.first, i64::max).min(window.last), open)
+    /// Folds the first chain whose snapshot is usable.
+    async fn fold_first(&self, chains: Vec<Chain>) -> Result<Folded, Error> {
+        let mut skipped = Vec::new();
+        for chain in chains {
+            let folded =
+                async { chain.stage(self.store, self.out, self.space).await?.folded().await };
+            match folded.await {
+                Ok(mut folded) => {
+                    folded.extracted.skipped = skipped;
+                    return Ok(folded);
+                }
+                Err(FoldError::Base(why)) => {
+                    skipped.push(format!("{} {why}", chain.snapshot.name.data()))
+                }
+                Err(FoldError::Other(error)) => return Err(error),
+            }
+        }
+        Err(Error::Damaged(format!("no snapshot leads to that moment: {}", skipped.join("; "))))
+    }
+
+    /// Fails if a snapshot that was taken after the window's end contradicts the window. Releases up
+    /// to 0.4.0 began no new history when etcd had gone back.
+    async fn check_late_snapshot(&self, catalog: &Catalog, window: &Window) -> Result<(), Error> {
+        let Some(chain) = catalog.chain_of_late_snapshot(window) else { return Ok(()) };
+        // A snapshot that cannot be read contradicts nothing.
+        let Ok(staged) = chain.stage(self.store, self.out, self.space).await else { return Ok(()) };
+        match staged.check().await {
+            Err(FoldError::Base(why)) => Err(Error::Damaged(format!(
+                "{} {why}. That snapshot is the later one, so name its file for the newest data",
+                chain.snapshot.name.data()
+            ))),
+            Ok(()) | Err(FoldError::Other(_)) => Ok(()),
+        }
+    }
+
+    /// A sentence that names what can be restored instead.
+    pub(super) async fn advice(&self) -> String {
+        match despite_merges(|| self.newest_restorable()).await {
+            Ok(Some(moment)) => {
+                format!("For the last moment that can be restored, pass {}", moment.flag())
+            }
+            Ok(None) => "No window here can be restored; use another backup".into(),
+            Err(error) => format!("No other moment could be tried: {error}"),
+        }
+    }
+
+    async fn newest_restorable(&self) -> Result<Option<Moment>, Error> {
+        let zone = &TimeZone::UTC;
+        let listed = Catalog::of(self.store).await?;
+        let mut intact = Catalog::of(self.store).await?;
+        intact.drop_damaged(self.store).await?;
+        for window in intact.windows().into_iter().rev() {
+            let mut moments = vec![Moment::Revision(window.last), Moment::Time(window.until)];
+            // If the window has two histories, they meet where a recorder has resumed.
+            let resumed = intact.resumptions(&window.tag, window.first..window.last);
+            moments.extend(resumed.last().map(|segment| Moment::Revision(segment.after)));
+            moments.push(Moment::Revision(window.first));
+            moments.retain(|moment| {
+                listed.window_of(*moment, zone).is_ok_and(|found| found.tag == window.tag)
+            });
+            for moment in moments {
+                match self.fold_moment(moment, zone).await {
+                    Ok(_) => return Ok(Some(moment)),
+                    Err(Error::Damaged(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(None)
     }
 }

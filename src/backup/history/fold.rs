@@ -9,13 +9,16 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher, RandomState
 use std::io;
 use std::path::Path;
 
-use etcd_operator_etcd::client::RecordHead;
+use etcd_operator_etcd::client::{Event, RecordHead};
 use etcd_operator_etcd::db::{Db, DbError, Writer};
+use etcd_operator_etcd::overlap::Relation;
 use etcd_operator_types::Timestamp;
 use prost::Message as _;
 
+use super::joints::Joints;
 use super::part::Part;
 use super::segment::Lease;
+use super::tail::TAIL_LENGTH;
 use crate::encryption::Identities;
 use crate::error::Error;
 use crate::space::{SpaceCheck, SpaceError};
@@ -25,6 +28,8 @@ pub(super) const KEYS: &[u8] = b"key";
 const LEASES: &[u8] = b"lease";
 pub(super) const META: &[u8] = b"meta";
 pub(super) const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+/// A record's name is its revision and its position in that. A deletion's has a further byte.
+const PUT_NAME_BYTES: usize = 17;
 /// The TTL of a lease that could not be looked up, which is that of Kubernetes's Events. Without a
 /// record its keys would never expire.
 const UNKNOWN_TTL: i64 = 3600;
@@ -83,9 +88,18 @@ pub(super) struct Record<'a> {
     leases: &'a [Lease],
 }
 
+/// The end of a snapshot, with which the segments must agree.
+struct BaseEnd {
+    /// The revision of its last record. The manifest has only a lower bound.
+    revision: i64,
+    /// Its last write in that revision.
+    last_put: Option<Vec<u8>>,
+    joints: Joints,
+}
+
 impl Record<'_> {
     pub(super) fn is_deletion(&self) -> bool {
-        self.name.len() > 17
+        self.name.len() > PUT_NAME_BYTES
     }
 
     pub(super) fn head(&self) -> Result<RecordHead, FoldError> {
@@ -107,14 +121,16 @@ impl Fold<'_> {
     pub(super) fn compacted(&self) -> Result<i64, FoldError> {
         let meta = copy(&Db::open(self.base)?, META)?;
         let revisions = COMPACTIONS.iter().filter_map(|key| meta.get(*key));
-        Ok(revisions.map(|it| revision_of(it)).max().unwrap_or(0))
+        Ok(revisions.map(|name| revision_of(name)).max().unwrap_or(0))
     }
 
     /// The revision and a hash of each key's current record, in the order of the revisions.
     pub(super) fn digests(&self) -> Result<Vec<(i64, u64)>, FoldError> {
-        let (db, compacted) = (Db::open(self.base)?, self.compacted()?);
+        let db = Db::open(self.base)?;
+        let compacted = self.compacted()?;
         let mut kept = self.current(&db, compacted)?.into_iter().peekable();
-        let (mut all, mut index) = (Vec::new(), 0);
+        let mut all = Vec::new();
+        let mut index = 0;
         self.records(&db, compacted, &mut |record| {
             index += 1;
             let is_kept = kept.next_if_eq(&index).is_some();
@@ -133,7 +149,8 @@ impl Fold<'_> {
         out: File,
         space: &dyn SpaceCheck,
     ) -> Result<(u64, String), FoldError> {
-        let (db, compacted) = (Db::open(self.base)?, self.compacted()?);
+        let db = Db::open(self.base)?;
+        let compacted = self.compacted()?;
         let mut meta = copy(&db, META)?;
         if compacted > self.revision {
             return Err(FoldError::Base(format!("was compacted at revision {compacted}")));
@@ -141,8 +158,10 @@ impl Fold<'_> {
         meta.extend(COMPACTIONS.map(|key| (key.to_owned(), name_of(self.revision, 0))));
 
         let mut kept = self.current(&db, compacted)?.into_iter().peekable();
-        let (mut out, mut leases) = (Writer::new(out)?, copy(&db, LEASES)?);
-        let (mut index, mut checked) = (0, 0);
+        let mut out = Writer::new(out)?;
+        let mut leases = copy(&db, LEASES)?;
+        let mut index = 0;
+        let mut checked = 0;
         self.records(&db, compacted, &mut |record| {
             index += 1;
             if kept.next_if_eq(&index).is_none() {
@@ -160,7 +179,7 @@ impl Fold<'_> {
                 )?);
             }
             if id != 0 {
-                let known = record.leases.iter().find(|it| it.id == id).copied();
+                let known = record.leases.iter().find(|lease| lease.id == id).copied();
                 let lease = || known.unwrap_or(Lease { id, ttl: UNKNOWN_TTL }).encode_to_vec();
                 leases.entry(id.to_be_bytes().into()).or_insert_with(lease);
             }
@@ -171,7 +190,8 @@ impl Fold<'_> {
             records.iter().try_for_each(|(name, value)| out.put(name, value))?;
             out.end_bucket(bucket)?;
         }
-        for bucket in db.buckets()?.iter().filter(|it| ![KEYS, META, LEASES].contains(&&***it)) {
+        for bucket in db.buckets()?.iter().filter(|name| ![KEYS, META, LEASES].contains(&&***name))
+        {
             db.records::<FoldError>(bucket, |name, value| Ok(out.put(name, value)?))?;
             out.end_bucket(bucket)?;
         }
@@ -182,7 +202,8 @@ impl Fold<'_> {
     pub(super) fn current(&self, db: &Db, compacted: i64) -> Result<Vec<u32>, FoldError> {
         // With 96 bits, two of a hundred million keys collide in less than one of 10^13 folds.
         let hashers = [RandomState::new(), RandomState::new()];
-        let (mut newest, mut index) = (HashMap::<[u32; 3], u32>::new(), 0_u32);
+        let mut newest = HashMap::<[u32; 3], u32>::new();
+        let mut index = 0_u32;
         self.records(db, compacted, &mut |record| {
             let many = || Error::Config("there are more than four billion changes".into());
             index = index.checked_add(1).ok_or_else(many)?;
@@ -203,36 +224,28 @@ impl Fold<'_> {
         Ok(kept)
     }
 
-    /// Visits all records up to the revision.
+    /// Visits all records up to the revision. Fails if they turn out to be of two histories.
     pub(super) fn records(
         &self,
         db: &Db,
         compacted: i64,
         visit: &mut dyn FnMut(Record<'_>) -> Result<(), FoldError>,
     ) -> Result<(), FoldError> {
-        let mut last = (Vec::new(), Vec::new());
-        db.records(KEYS, |name, value| {
-            name.clone_into(&mut last.0);
-            value.clone_into(&mut last.1);
-            match revision_of(name) <= self.revision {
-                true => visit(Record { name, value, time: None, leases: &[] }),
-                false => Ok(()),
-            }
-        })?;
-        // The manifest has only a lower bound. A new etcd is at revision 1 without any record.
-        let mut reached = revision_of(&last.0).max(compacted).max(1);
+        let mut base = self.base_records(db, compacted, visit)?;
+        // A new etcd is at revision 1 without any record.
+        let mut reached = base.revision.max(compacted).max(1);
         for part in self.segments {
             let segment = &part.segment;
-            // It has neither a wanted revision, nor the snapshot's last one to compare.
-            if segment.after >= self.revision.max(revision_of(&last.0)) {
+            // It has neither a wanted revision, nor one of the snapshot's to compare.
+            if segment.after >= self.revision.max(base.revision) {
                 continue;
             }
-            part.read(self.keys, |entry| {
-                let is_last_put = entry.revision == revision_of(&last.0) && last.0.len() == 17;
-                if is_last_put && entry.events.iter().all(|event| event.record != last.1) {
-                    let why =
-                        format!("differs from {} at revision {}", segment.name(), entry.revision);
-                    return Err(FoldError::Base(format!("{why}, so it is of another cluster")));
+            let plain = part.decrypted(self.keys)?;
+            let relation = base.joints.read::<FoldError>(segment, &plain, |joints, entry| {
+                if entry.revision == base.revision
+                    && let Some(record) = &base.last_put
+                {
+                    joints.note_record(&entry, record);
                 }
                 if entry.revision != reached + 1 || entry.revision > self.revision {
                     return Ok(());
@@ -241,16 +254,57 @@ impl Fold<'_> {
                 for (position, event) in (0..).zip(&entry.events) {
                     let mut name = name_of(entry.revision, position);
                     name.extend(event.is_deletion.then_some(b't'));
-                    let (time, leases) = (Some(Timestamp::from_millis(entry.time)), &entry.leases);
+                    let time = Some(Timestamp::from_millis(entry.time));
+                    let leases = &entry.leases;
                     visit(Record { name: &name, value: &event.record, time, leases })?;
                 }
                 Ok(())
             })?;
+            match relation {
+                // A compaction may have left nothing to compare. The common tag then stands for the
+                // comparison that the recorder has made.
+                Relation::Continues | Relation::Unknown => {}
+                Relation::Diverged { revision } => {
+                    return Err(FoldError::Base(format!(
+                        "and {} are of two histories, which differ at revision {revision}",
+                        segment.name()
+                    )));
+                }
+            }
         }
-        match reached < self.revision {
-            true => Err(FoldError::Base(format!("and its segments lack revision {}", reached + 1))),
-            false => Ok(()),
+        if reached < self.revision {
+            return Err(FoldError::Base(format!("and its segments lack revision {}", reached + 1)));
         }
+        Ok(())
+    }
+
+    /// Visits the snapshot's records up to the revision.
+    fn base_records(
+        &self,
+        db: &Db,
+        compacted: i64,
+        visit: &mut dyn FnMut(Record<'_>) -> Result<(), FoldError>,
+    ) -> Result<BaseEnd, FoldError> {
+        let last = Db::open(self.base)?.revision()?;
+        let mut end = BaseEnd { revision: last, last_put: None, joints: Joints::default() };
+        let mut tail = BTreeMap::<i64, Vec<Event>>::new();
+        db.records(KEYS, |name, value| {
+            let record = Record { name, value, time: None, leases: &[] };
+            let revision = revision_of(name);
+            let is_deletion = record.is_deletion();
+            // Only the revisions after the compaction are whole.
+            if revision > compacted.max(last.saturating_sub(TAIL_LENGTH)) {
+                tail.entry(revision).or_default().push(Event { is_deletion, record: value.into() });
+            }
+            if revision == last && !is_deletion {
+                end.last_put = Some(value.into());
+            }
+            if revision <= self.revision { visit(record) } else { Ok(()) }
+        })?;
+        for (revision, events) in tail {
+            end.joints.note(revision, &events);
+        }
+        Ok(end)
     }
 }
 

@@ -1,9 +1,12 @@
 //! The copy that a recorder has left on a node when it moved to another.
 
+use std::collections::BTreeSet;
+
 use etcd_operator_api::backup::{FormerRecording, Recording};
 
 use super::catalog::Catalog;
 use super::report::Summary;
+use super::tag::{family_in, family_of};
 use crate::error::Error;
 use crate::store::Store;
 
@@ -17,13 +20,15 @@ pub async fn former_copy(
     request: &FormerRecording,
     mut report: Recording,
 ) -> Result<Option<Recording>, Error> {
-    let mut own = Catalog::only(store, |it| {
-        it.backup == request.name && it.cluster_uid == request.cluster_uid
+    let mut own = Catalog::only(store, |manifest| {
+        manifest.backup == request.name && manifest.cluster_uid == request.cluster_uid
     })
     .await?;
     if let Some(error) = own.unread.take() {
         return Err(error);
     }
+    let families = BTreeSet::from_iter(own.manifests().map(family_of));
+    own.segments.retain(|segment, _| families.contains(family_in(&segment.tag)));
     let Some(last) = own.windows().pop() else { return Ok(None) };
     if last.last > request.expired_revision {
         Summary::of(&own).fill(&mut report);

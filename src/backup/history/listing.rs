@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use futures::TryStreamExt as _;
 
-use super::catalog::Catalog;
-use super::segment::{DIRECTORY, Segment, tag_of};
+use super::catalog::{Catalog, Unusable};
+use super::segment::{DIRECTORY, Segment};
+use super::tag::{family_in, family_of};
 use crate::error::Error;
 use crate::manifest::Manifest;
 use crate::store::{Listing, Store};
@@ -27,24 +28,41 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Lists the backups that are wanted, and the segments that may continue them.
+    /// Lists the backups that are wanted, and all segments but those of the other backups. Segments
+    /// without any manifest may be all that is left of the newest history.
     ///
     /// # Errors
     /// When the store cannot be listed.
     pub async fn only(store: &Store, is_wanted: impl Fn(&Manifest) -> bool) -> Result<Self, Error> {
         let mut catalog = Self::of_snapshots(store).await?;
-        catalog.backups.retain(|it| is_wanted(&it.manifest));
-        let tags = BTreeSet::from_iter(catalog.backups.iter().map(|it| tag_of(&it.manifest)));
-        catalog.add_segments(store, |tag| tags.contains(tag)).await?;
+        let unwanted = catalog.manifests().filter(|manifest| !is_wanted(manifest));
+        let foreign = BTreeSet::from_iter(unwanted.map(family_of));
+        catalog.retain_snapshots(is_wanted);
+        catalog.add_segments(store, |tag| !foreign.contains(family_in(tag))).await?;
         Ok(catalog)
     }
 
     pub(super) async fn of_snapshots(store: &Store) -> Result<Self, Error> {
-        let Listing { backups, damaged, .. } = store.clone().newest_only().list().await?;
-        let has_damaged = !damaged.is_empty();
-        let mut errors = damaged.into_iter().map(|(_, error)| error);
-        let unread = errors.find(|it| matches!(it, Error::Store { .. }));
-        Ok(Self { backups, unread, has_damaged, ..Self::default() })
+        let Listing { backups, damaged, unfinished } = store.clone().newest_only().list().await?;
+        let mut catalog = Self { backups, has_damaged: !damaged.is_empty(), ..Self::default() };
+        for (name, error) in damaged {
+            let why = error.to_string();
+            let manifest = if matches!(error, Error::Store { .. }) {
+                catalog.unread.get_or_insert(error);
+                None
+            } else {
+                store.manifest(&name).await.ok()
+            };
+            catalog.unusable.push(Unusable { name, manifest, why });
+        }
+        for name in unfinished {
+            let why = format!(
+                "{} has no manifest, so only a command that names this file reads it",
+                name.data()
+            );
+            catalog.unusable.push(Unusable { name, manifest: None, why });
+        }
+        Ok(catalog)
     }
 
     /// Adds the segments whose tag is wanted. Returns the number of requests that this took.
@@ -54,11 +72,13 @@ impl Catalog {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<usize, Error> {
         let most = if store.is_local() { usize::MAX } else { MOST_SEGMENTS };
-        let (mut objects, mut found, mut count) = (store.objects_in(DIRECTORY, ""), Vec::new(), 0);
+        let mut objects = store.objects_in(DIRECTORY, "");
+        let mut found = Vec::new();
+        let mut count = 0;
         let mut truncate = |found: &mut Vec<(Segment, u64)>| {
             if found.len() > most {
-                found.select_nth_unstable_by_key(most, |(it, _)| {
-                    std::cmp::Reverse((it.last, it.until))
+                found.select_nth_unstable_by_key(most, |(segment, _)| {
+                    std::cmp::Reverse((segment.last, segment.until))
                 });
                 found.truncate(most);
                 self.is_truncated = true;
@@ -66,8 +86,11 @@ impl Catalog {
         };
         while let Some((name, size)) = objects.try_next().await? {
             count += 1;
-            found
-                .extend(Segment::parse(&name).filter(|it| is_wanted(&it.tag)).map(|it| (it, size)));
+            found.extend(
+                Segment::parse(&name)
+                    .filter(|segment| is_wanted(&segment.tag))
+                    .map(|segment| (segment, size)),
+            );
             if found.len() >= most.saturating_add(most / 4) {
                 truncate(&mut found);
             }
@@ -84,7 +107,8 @@ pub(super) fn offset(tag: &str, after: i64) -> String {
     format!("{DIRECTORY}/{tag}-{after:012}")
 }
 
-/// Visits the segments of a tag whose names sort after `offset`; in a bucket, in that order.
+/// Visits the segments of a tag, and of the later histories of its family, whose names sort after
+/// `offset`. A bucket yields them in that order.
 pub(super) async fn visit_from(
     store: &Store,
     tag: &str,
@@ -94,9 +118,10 @@ pub(super) async fn visit_from(
     let mut objects = store.objects_in(DIRECTORY, offset);
     while let Some((name, _)) = objects.try_next().await? {
         match Segment::parse(&name) {
-            Some(segment) if segment.tag == tag => visit(segment),
+            Some(segment) if *segment.tag < *tag => {}
+            Some(segment) if family_in(&segment.tag) == family_in(tag) => visit(segment),
             // A bucket lists its names in order.
-            Some(segment) if *segment.tag > *tag && !store.is_local() => break,
+            Some(_) if !store.is_local() => break,
             _ => {}
         }
     }

@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
+use etcd_operator_etcd::overlap::Relation;
 use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
-use super::record::Recorder;
-use super::segment::{self, Encoder, Entry, Segment};
+use super::joints::Joints;
+use super::recorder::Recorder;
+use super::segment::{self, Encoder, Reader, Segment};
 use super::state::Copy;
 use super::timeline::timed_runs;
+use crate::encryption::{Identities, note_of};
 use crate::error::{Error, FailureReason, from_io};
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -17,7 +21,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(86_400);
 /// The most bytes of the segments that are merged into one, in memory.
 const MERGED_BYTES: u64 = 8 << 20;
-/// A merge needs room for a second copy, so it takes at most one part in so many of the limit.
+/// A merge needs room for a second copy, so its size is at most the limit divided by this.
 const SHARE_OF_LIMIT: u64 = 16;
 /// In a bucket, a larger segment is not worth a second upload. A longer window has more objects, so
 /// this is for each of its days.
@@ -42,11 +46,14 @@ impl Recorder<'_> {
         };
         let all = self.state.with_copy(|copy| {
             let Copy { catalog, damaged, .. } = &*copy;
-            let readable =
-                catalog.segments_of(tag).filter(|it| copy.can_read(it) && !damaged.contains(it));
+            let readable = catalog
+                .segments_of(tag)
+                .filter(|segment| copy.can_read(segment) && !damaged.contains(segment));
             let mut all = merges(catalog, tag, readable, &rule, (self.clock)());
-            let is_planned = |it: &Segment| all.iter().any(|(merged, _)| merged == it);
-            copy.damaged.retain(|it| copy.catalog.segments.contains_key(it) || is_planned(it));
+            let is_planned = |segment: &Segment| all.iter().any(|(merged, _)| merged == segment);
+            copy.damaged.retain(|segment| {
+                copy.catalog.segments.contains_key(segment) || is_planned(segment)
+            });
             all.retain(|(merged, _)| !copy.damaged.contains(merged));
             all
         });
@@ -72,7 +79,7 @@ impl Recorder<'_> {
     async fn merge_one(&self, merged: &Segment, mut parts: Vec<Segment>) -> Result<(), Error> {
         // An earlier attempt may have stored it, and failed to remove its parts.
         if !self.state.with_copy(|copy| copy.catalog.segments.contains_key(merged)) {
-            let bytes = self.cipher().encrypt_bytes(self.concatenate(merged, &parts).await?)?;
+            let bytes = self.content_of(merged, &parts).await?;
             if !self.state.room()?.fits_briefly(bytes.len() as u64) {
                 return Ok(());
             }
@@ -91,34 +98,78 @@ impl Recorder<'_> {
         Ok(())
     }
 
-    async fn concatenate(&self, merged: &Segment, parts: &[Segment]) -> Result<Vec<u8>, Error> {
-        let (name, keys, mut stored) = (merged.clone(), self.cipher().own.clone(), Vec::new());
+    /// The content of a merged segment, as it is stored. Damaged parts are noted, and fail it.
+    async fn content_of(&self, merged: &Segment, parts: &[Segment]) -> Result<Vec<u8>, Error> {
+        let mut stored = Vec::new();
+        let mut note = Vec::new();
         for part in parts {
-            stored.push((part.clone(), self.store.get(&part.name()).await?));
-        }
-        let failed = |error: std::io::Error| from_io("cannot compress a segment", &error);
-        let work = move || {
-            let mut encoder = Encoder::new(&name, None).map_err(failed)?;
-            let (mut last, mut damaged) = (name.after, Vec::new());
-            for (part, bytes) in stored {
-                let add = |entry: Entry| match entry.revision > last {
-                    true => encoder.add(&entry).map(|()| last = entry.revision).map_err(failed),
-                    false => Ok(()),
-                };
-                let plain = keys.decrypt_bytes(&part.name(), bytes);
-                match plain.and_then(|plain| segment::read(&part, &*plain, add)) {
-                    Err(error @ Error::Damaged(_)) => damaged.push((part, error)),
-                    other => other?,
-                }
+            let bytes = self.store.get(&part.name()).await?;
+            if part.is_encrypted && part.last == merged.last {
+                note = note_of(&bytes);
             }
-            Ok::<_, Error>((encoder.finish().map_err(failed)?, damaged))
-        };
-        let done = tokio::task::spawn_blocking(work).await;
-        let (merged, damaged) = done.map_err(|error| failed(std::io::Error::other(error)))??;
-        let (parts, errors): (Vec<_>, Vec<_>) = damaged.into_iter().unzip();
-        self.state.with_copy(|copy| copy.damaged.extend(parts));
-        errors.into_iter().next().map_or(Ok(merged), Err)
+            stored.push((part.clone(), bytes));
+        }
+        let merged = merged.clone();
+        let keys = self.cipher().own.clone();
+        let done = tokio::task::spawn_blocking(move || concatenate(&merged, stored, &keys)).await;
+        let Concatenated { bytes, damaged } =
+            done.map_err(|error| cannot_compress(error.into()))??;
+        self.state.with_copy(|copy| copy.damaged.extend(damaged.keys().cloned()));
+        match damaged.into_values().next() {
+            Some(damage) => Err(damage),
+            None => self.cipher().encrypt_bytes(bytes, &note),
+        }
     }
+}
+
+/// A merged segment, which is of use only if no part is damaged.
+struct Concatenated {
+    bytes: Vec<u8>,
+    damaged: BTreeMap<Segment, Error>,
+}
+
+/// Compresses each revision of the parts once. Their joints are checked, because their headers go.
+fn concatenate(
+    merged: &Segment,
+    parts: Vec<(Segment, Bytes)>,
+    keys: &Identities,
+) -> Result<Concatenated, Error> {
+    // If the first part is damaged, the loop below says so.
+    let follows = parts.first().and_then(|(first, stored)| {
+        let plain = first.decrypt(stored.clone(), keys).ok()?;
+        Some(Reader::open(first, &plain).ok()?.follows)
+    });
+    let mut encoder =
+        Encoder::new(merged, &follows.unwrap_or_default(), None).map_err(cannot_compress)?;
+    let mut joints = Joints::default();
+    let mut reached = merged.after;
+    let mut damaged = BTreeMap::new();
+    for (part, stored) in parts {
+        let relation = part.decrypt(stored, keys).and_then(|plain| {
+            joints.read(&part, &plain, |_, entry| {
+                if entry.revision <= reached {
+                    return Ok(());
+                }
+                reached = entry.revision;
+                encoder.add(&entry).map_err(cannot_compress)
+            })
+        });
+        let damage = match relation {
+            Ok(Relation::Continues | Relation::Unknown) => continue,
+            Ok(Relation::Diverged { revision }) => {
+                part.damaged(&format!("is of another history at revision {revision}"))
+            }
+            Err(damage @ Error::Damaged(_)) => damage,
+            Err(error) => return Err(error),
+        };
+        damaged.insert(part, damage);
+        joints = Joints::default();
+    }
+    Ok(Concatenated { bytes: encoder.finish().map_err(cannot_compress)?, damaged })
+}
+
+fn cannot_compress(error: std::io::Error) -> Error {
+    from_io("cannot compress a segment", &error)
 }
 
 /// The segments to write, each with those that it replaces, oldest first.
@@ -129,7 +180,8 @@ fn merges<'a>(
     rule: &Rule,
     now: Timestamp,
 ) -> Vec<(Segment, Vec<Segment>)> {
-    let mut snapshots = Vec::from_iter(catalog.backups_of(tag).map(|it| it.manifest.revision));
+    let mut snapshots =
+        Vec::from_iter(catalog.backups_of(tag).map(|backup| backup.manifest.revision));
     snapshots.sort_unstable();
     let mut periods = BTreeMap::<_, Vec<(u64, Vec<&Segment>)>>::new();
     for segment in segments {

@@ -2,45 +2,70 @@
 //!
 //! A recorder stores every revision in segments, beside ordinary backups. A fold of a backup and the
 //! segments after it is a plain snapshot of any later revision.
+//!
+//! | Concern | Start at |
+//! |---|---|
+//! | What is stored | `segment`, `tag`, `tail` |
+//! | Recording | `recorder`, which names its steps |
+//! | What a store has | `catalog`, `ends`, `check` |
+//! | Restoring a moment | `extract`, and from there `lookup`, `chain`, `fold`, `joints` |
+//! | The plugin's questions | `search`, `past` |
 
 mod budget;
 mod bundle;
 mod catalog;
 mod chain;
+mod check;
+mod ends;
 mod extract;
 mod fold;
 mod former;
+mod joints;
 mod kubernetes;
 mod listing;
+mod lookup;
 mod merge;
 mod moment;
+mod newest;
+mod notice;
 mod part;
 mod past;
 pub mod pod;
 mod question;
 mod receive;
 mod record;
+mod recorder;
 mod report;
+mod resume;
 mod retain;
 mod search;
 mod segment;
 mod source;
 mod state;
+mod tag;
+mod tail;
 mod timeline;
 mod upkeep;
 mod upload;
+mod window;
 
 pub use budget::{Budget, Cap};
-pub use catalog::{Catalog, Window, check_reported, until_recorded};
+pub use catalog::Catalog;
 pub use chain::{Chain, Extracted, Staged};
-pub use extract::{despite_merges, extract};
+pub use check::{Damage, check_joints};
+pub use ends::End;
+pub use extract::{despite_merges, extract, extract_end, extract_intact};
 pub use fold::FoldError;
 pub use former::former_copy;
 pub use jiff::tz::TimeZone;
+pub use lookup::until_recorded;
 pub use moment::{Moment, MomentError, local_zone};
+pub(crate) use newest::NewestHistory;
+pub use notice::Notice;
 pub use question::{Answer, Change, Keys, Question, Span};
-pub use record::{Connect, Notice, RECORDING_DELAY, Recorder};
+pub use recorder::{Connect, RECORDING_DELAY, Recorder};
 pub use search::write_past;
 pub use segment::{Segment, verify};
 pub use source::{Changes, Source};
 pub use state::{SNAPSHOTS, SnapshotSpace, State};
+pub use window::{Window, check_reported};

@@ -47,6 +47,16 @@ impl Moment {
         }
     }
 
+    /// The flag that selects exactly this moment.
+    #[must_use]
+    pub fn flag(self) -> String {
+        match self {
+            Self::Latest => String::new(),
+            Self::Revision(revision) => format!("--to {revision}"),
+            Self::Time(time) => format!("--to {}", time.to_jiff().unwrap_or_default()),
+        }
+    }
+
     /// Its form in the API.
     #[must_use]
     pub fn to_api(self) -> Option<String> {
@@ -62,7 +72,8 @@ impl Moment {
     /// # Errors
     /// When it is none of these, or names no single instant.
     pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Self, MomentError> {
-        let (text, now) = (text.trim(), now.to_jiff().unwrap_or_default());
+        let text = text.trim();
+        let now = now.to_jiff().unwrap_or_default();
         let invalid = || MomentError::Invalid(text.into());
         if let Ok(revision) = text.parse::<i64>() {
             return if revision > 0 { Ok(Self::Revision(revision)) } else { Err(invalid()) };
@@ -107,8 +118,9 @@ fn civil(text: &str, now: DateTime) -> Option<DateTime> {
 
 fn local(time: DateTime, zone: &TimeZone) -> Result<jiff::Timestamp, MomentError> {
     let both = zone.to_ambiguous_timestamp(time);
-    let (earlier, later) = both.earlier().and_then(|it| Ok((it, both.later()?)))?;
-    let shown = |it: jiff::Timestamp| it.display_with_offset(zone.to_offset(it)).to_string();
+    let (earlier, later) = both.earlier().and_then(|earlier| Ok((earlier, both.later()?)))?;
+    let shown =
+        |instant: jiff::Timestamp| instant.display_with_offset(zone.to_offset(instant)).to_string();
     match earlier == later {
         true => Ok(earlier),
         false => Err(MomentError::Ambiguous { time, earlier: shown(earlier), later: shown(later) }),
@@ -136,7 +148,7 @@ mod tests {
     fn parse(text: &str) -> Result<Moment, String> {
         let now = Timestamp::parse("2026-12-27T09:00:00Z").unwrap();
         Moment::parse(text, now, &TimeZone::get("Europe/Berlin").unwrap())
-            .map_err(|it| it.to_string())
+            .map_err(|error| error.to_string())
     }
 
     #[test]
@@ -155,7 +167,7 @@ mod tests {
             assert_eq!(parse(text), Ok(Moment::Time(Timestamp::parse(utc).unwrap())), "{text}");
         }
         for text in ["", "0", "-5", "soon", "25:00", "2026-12-27", "1969-01-01 00:00"] {
-            assert!(parse(text).is_err_and(|it| it.contains("is not a moment")), "{text}");
+            assert!(parse(text).is_err_and(|error| error.contains("is not a moment")), "{text}");
         }
     }
 

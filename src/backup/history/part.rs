@@ -7,9 +7,10 @@ use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::segment::{self, Entry, Segment};
+use super::segment::{Entry, Reader, Segment};
 use crate::encryption::Identities;
 use crate::error::{Error, from_io};
 use crate::store::Store;
@@ -41,12 +42,16 @@ impl Part {
         Self { segment, content: Content::Copy(to) }
     }
 
-    /// Visits its revisions, as [`segment::read`] does.
+    /// Visits its revisions, as [`Reader::visit`] does.
     pub(super) fn read<E: From<Error>>(
         &self,
         keys: &Identities,
         visit: impl FnMut(Entry) -> Result<(), E>,
     ) -> Result<(), E> {
+        Reader::open(&self.segment, &self.decrypted(keys)?)?.visit(visit)
+    }
+
+    pub(super) fn decrypted(&self, keys: &Identities) -> Result<Bytes, Error> {
         let name = self.segment.name();
         let stored = match &self.content {
             Content::Copy(path) => std::fs::read(path),
@@ -57,7 +62,7 @@ impl Part {
             }),
         };
         let stored = stored.map_err(|error| from_io(&format!("cannot read {name}"), &error))?;
-        segment::read(&self.segment, &*keys.decrypt_bytes(&name, stored.into())?, visit)
+        self.segment.decrypt(stored.into(), keys)
     }
 }
 

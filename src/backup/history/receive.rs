@@ -111,10 +111,12 @@ impl Open {
 
     /// Extends the segment to the present. No segment spans a step of the clock.
     fn advance(&mut self) -> Result<(), Error> {
-        let (now, until) = ((self.clock)(), self.pending.segment.until);
+        let now = (self.clock)();
+        let until = self.pending.segment.until;
         if is_step(until, now) {
             self.close()?;
-            (self.pending.segment.from, self.pending.segment.until) = (now, now);
+            self.pending.segment.from = now;
+            self.pending.segment.until = now;
         } else {
             self.pending.segment.until = now.max(until);
         }

@@ -3,9 +3,10 @@
 use etcd_operator_api::backup::{Recording, RestorableWindow};
 use etcd_operator_types::Timestamp;
 
-use super::catalog::{Catalog, Window};
+use super::catalog::Catalog;
 use super::segment::Segment;
 use super::timeline::is_step;
+use super::window::Window;
 
 const REPORTED_WINDOWS: usize = 20;
 
@@ -27,7 +28,7 @@ impl Summary {
         // A new snapshot may be ahead of the stored segments. The window before it is about to reach it.
         if let [.., growing, snapshot] = &summary.windows[..]
             && growing.tag == snapshot.tag
-            && own.segments_of(&growing.tag).map(|it| it.last).max() == Some(growing.last)
+            && own.segments_of(&growing.tag).map(|segment| segment.last).max() == Some(growing.last)
             && snapshot.first > growing.last
             && !is_step(growing.until, snapshot.from)
         {
@@ -65,7 +66,7 @@ impl Summary {
 /// `next` if it has news or a heartbeat is due, and otherwise `last`. So a steady state causes few
 /// writes.
 pub(super) fn if_news(last: &Recording, next: Recording, now: Timestamp) -> Recording {
-    let age = Timestamp::parse(&last.time).filter(|time| *time <= now).map(|it| now.since(it));
+    let age = Timestamp::parse(&last.time).filter(|time| *time <= now).map(|time| now.since(time));
     let is_fresh = age.is_some_and(|age| age < Recording::HEARTBEAT);
     // On a file system that shares its space, such as ZFS, even the cap changes all the time.
     let limits = last.limit_bytes.zip(next.limit_bytes).zip(next.cap_bytes);

@@ -7,15 +7,18 @@ use std::time::Duration;
 use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
-use super::segment::{Segment, tag_of};
+use super::segment::Segment;
+use super::tag::{HistoryId, tag_of};
 use super::timeline::{Run, reached, recorded_since, timed_runs};
-use crate::manifest::{ClusterLineage, Name};
+use crate::manifest::Name;
 use crate::store::Backup;
 
 /// What a copy may keep.
 pub(super) struct Limits<'a> {
-    /// The tag that is being recorded, and its lineage.
-    pub(super) current: (&'a str, &'a ClusterLineage),
+    /// The tag that is being recorded.
+    pub(super) tag: &'a str,
+    /// The history of that tag.
+    pub(super) history: HistoryId,
     pub(super) window: Duration,
     pub(super) bytes: u64,
     /// A segment of this size is about to be added.
@@ -27,13 +30,21 @@ pub(super) struct Limits<'a> {
 pub(super) struct Removal {
     pub(super) segments: Vec<Segment>,
     pub(super) snapshot: Option<Name>,
-    /// Whether they are still in the window.
-    pub(super) is_early: bool,
+    pub(super) cause: Cause,
+}
+
+/// Why objects are removed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// They have left the window.
+    Expired,
+    /// They are still in the window, and their space is needed.
+    NoRoom,
 }
 
 /// A snapshot, and the segments that no later snapshot needs. Those before the first have none.
 struct Part<'a> {
-    /// Its lineage's position in time. It is 0 if that lineage is unknown.
+    /// The position of its history, from 1 for the oldest. It is 0 if that history has no snapshot.
     rank: usize,
     revision: i64,
     snapshot: Option<&'a Backup>,
@@ -43,67 +54,114 @@ struct Part<'a> {
 
 impl Part<'_> {
     fn bytes(&self) -> u64 {
-        self.segment_bytes + self.snapshot.map_or(0, |it| it.manifest.bytes)
+        self.segment_bytes + self.snapshot.map_or(0, |backup| backup.manifest.bytes)
     }
 
-    fn removal(&self, is_early: bool) -> Removal {
+    fn removal(&self, cause: Cause) -> Removal {
         let segments = self.segments.iter().copied().cloned().collect();
-        Removal { segments, snapshot: self.snapshot.map(|it| it.name.clone()), is_early }
+        Removal { segments, snapshot: self.snapshot.map(|backup| backup.name.clone()), cause }
     }
 }
 
-/// What to remove, oldest first. The newest snapshot always stays. So does the last one of each
-/// earlier lineage, with its changes, unless the space is needed.
+/// What to remove, oldest first. The newest snapshot always stays.
 pub(super) fn removals(own: &Catalog, limits: &Limits<'_>) -> Vec<Removal> {
-    let ranks = ranks(own, limits.current);
-    let (parts, runs) = (parts(own, &ranks), runs_by_rank(own, &ranks));
-    let age = |part: &Part<'_>, snapshot: &Backup| -> Duration {
-        let since = |(rank, runs): (&usize, &Vec<Run<'_>>)| match *rank == part.rank {
-            true => recorded_since(runs, part.revision, reached(snapshot)),
-            false => recorded_since(runs, 0, Timestamp::EPOCH),
-        };
-        runs.range(part.rank..).map(since).sum()
-    };
-    let has_expired = |(index, part): (usize, &Part<'_>)| {
-        let next = parts.iter().skip(index + 1).find_map(|it| Some((it, it.snapshot?)));
-        // Segments without a snapshot may belong to a damaged one, which can be copied back.
-        let is_orphan = part.snapshot.is_none() && !own.has_damaged;
-        let next = next.filter(|(it, _)| it.rank == part.rank || is_orphan);
-        next.is_some_and(|(it, snapshot)| age(it, snapshot) >= limits.window)
-    };
-    let (mut all, mut kept) = (Vec::new(), Vec::new());
+    let ranks = ranks(own, limits);
+    let parts = parts(own, &ranks);
+    let expiry = Expiry { own, limits, runs: runs_by_rank(own, &ranks) };
+    let mut all = Vec::new();
+    let mut kept = Vec::new();
     for (index, part) in parts.iter().enumerate() {
-        match has_expired((index, part)) {
-            true => all.push(part.removal(false)),
-            false => kept.push(part),
+        let next = parts.iter().skip(index + 1).find(|later| later.snapshot.is_some());
+        if next.is_some_and(|next| expiry.has_expired(part, next)) {
+            all.push(part.removal(Cause::Expired));
+        } else {
+            kept.push(part);
         }
     }
-    let mut bytes: u64 = kept.iter().map(|it| it.bytes()).sum();
-    let mut count: usize = kept.iter().map(|it| it.segments.len()).sum();
-    let newest = kept.iter().rposition(|it| it.snapshot.is_some()).unwrap_or(0);
-    for (index, part) in kept.into_iter().enumerate() {
+    all.extend(removals_for_room(&kept, limits));
+    all
+}
+
+/// Decides which parts have left the window.
+struct Expiry<'a> {
+    own: &'a Catalog,
+    limits: &'a Limits<'a>,
+    /// The timed runs of each history, by its rank.
+    runs: BTreeMap<usize, Vec<Run<'a>>>,
+}
+
+impl Expiry<'_> {
+    /// A part expires once a whole window has been recorded since the next snapshot.
+    fn has_expired(&self, part: &Part<'_>, next: &Part<'_>) -> bool {
+        let is_replaced = match part.snapshot {
+            _ if next.rank == part.rank => true,
+            Some(last) => self.is_predecessor(last) && !self.is_still_recorded(part.rank),
+            // Segments without a snapshot may belong to a damaged one, which can be copied back.
+            None => !self.own.has_damaged,
+        };
+        is_replaced && self.age(next) >= self.limits.window
+    }
+
+    /// Whether a snapshot is of an earlier lineage or history of the cluster that is being recorded.
+    /// The last snapshot of any other cluster may be all that is left of it.
+    fn is_predecessor(&self, snapshot: &Backup) -> bool {
+        let current = &self.limits.history.cluster;
+        let other = snapshot.manifest.cluster_lineage();
+        other == *current
+            || other.cluster_uid == current.cluster_uid && other.lineage < current.lineage
+    }
+
+    /// Whether a history ends within a window of the current one's end. The original of a cluster that
+    /// was restored onto other machines goes on recording into their common bucket.
+    fn is_still_recorded(&self, rank: usize) -> bool {
+        let end = |runs: &Vec<Run<'_>>| runs.last().map(|run| run.whole.until);
+        let current = self.runs.values().next_back().and_then(end);
+        let both = self.runs.get(&rank).and_then(end).zip(current);
+        both.is_some_and(|(other, current)| {
+            other.since(current).max(current.since(other)) < self.limits.window
+        })
+    }
+
+    /// The time that was recorded since a part's snapshot, in its history and in all later ones.
+    fn age(&self, part: &Part<'_>) -> Duration {
+        let taken = part.snapshot.map_or(Timestamp::EPOCH, reached);
+        let in_own =
+            self.runs.get(&part.rank).map(|runs| recorded_since(runs, part.revision, taken));
+        let later = self.runs.range(part.rank + 1..);
+        later.map(|(_, runs)| recorded_since(runs, 0, Timestamp::EPOCH)).chain(in_own).sum()
+    }
+}
+
+/// Gives up the oldest parts until the rest fits.
+fn removals_for_room(parts: &[&Part<'_>], limits: &Limits<'_>) -> Vec<Removal> {
+    let mut bytes: u64 = parts.iter().map(|part| part.bytes()).sum();
+    let mut count: usize = parts.iter().map(|part| part.segments.len()).sum();
+    let newest = parts.iter().rposition(|part| part.snapshot.is_some()).unwrap_or(0);
+    let mut all = Vec::new();
+    for (index, part) in parts.iter().enumerate() {
         if index < newest && (bytes + limits.incoming > limits.bytes || count > limits.segments) {
-            all.push(part.removal(true));
-            (bytes, count) = (bytes - part.bytes(), count - part.segments.len());
+            all.push(part.removal(Cause::NoRoom));
+            bytes -= part.bytes();
+            count -= part.segments.len();
         } else if bytes > limits.bytes && !part.segments.is_empty() {
             // Without this, there would never be room for the snapshot that lets these changes go.
-            all.push(Removal { snapshot: None, ..part.removal(true) });
+            all.push(Removal { snapshot: None, ..part.removal(Cause::NoRoom) });
             bytes -= part.segment_bytes;
         }
     }
     all
 }
 
-/// The position of each tag's lineage, from 1. The one that is being recorded is the last.
-fn ranks(own: &Catalog, (tag, current): (&str, &ClusterLineage)) -> BTreeMap<String, usize> {
-    let mut lineages = own.lineages();
-    lineages.retain(|it| it != current);
-    let rank = |lineage: &ClusterLineage| {
-        1 + lineages.iter().position(|it| it == lineage).unwrap_or(lineages.len())
+/// The position of each tag's history, from 1. The one that is being recorded is the last.
+fn ranks(own: &Catalog, limits: &Limits<'_>) -> BTreeMap<String, usize> {
+    let mut earlier = own.histories();
+    earlier.retain(|history| *history != limits.history);
+    let rank = |wanted: &HistoryId| {
+        1 + earlier.iter().position(|history| history == wanted).unwrap_or(earlier.len())
     };
-    let known = own.backups.iter().map(|it| &it.manifest);
-    let known = known.map(|it| (tag_of(it), rank(&it.cluster_lineage())));
-    known.chain([(tag.to_owned(), rank(current))]).collect()
+    let manifests = own.backups.iter().map(|backup| &backup.manifest);
+    let known = manifests.map(|manifest| (tag_of(manifest), rank(&HistoryId::of(manifest))));
+    known.chain([(limits.tag.to_owned(), rank(&limits.history))]).collect()
 }
 
 fn runs_by_rank<'a>(
@@ -114,8 +172,8 @@ fn runs_by_rank<'a>(
     for run in timed_runs(own.segments.keys()) {
         all.entry(ranks.get(&run.whole.tag).copied().unwrap_or(0)).or_default().push(run);
     }
-    // A lineage has another tag for each set of keys.
-    all.values_mut().for_each(|runs| runs.sort_by_key(|it| it.whole.after));
+    // A history has another tag for each set of keys.
+    all.values_mut().for_each(|runs| runs.sort_by_key(|run| run.whole.after));
     all
 }
 
@@ -125,7 +183,7 @@ fn parts<'a>(own: &'a Catalog, ranks: &BTreeMap<String, usize>) -> Vec<Part<'a>>
         let rank = ranks.get(tag).copied().unwrap_or(0);
         Part { rank, revision, snapshot, segments: Vec::new(), segment_bytes: 0 }
     };
-    let start = |it: &Part<'_>| (it.revision, it.snapshot.map(reached));
+    let start = |part: &Part<'_>| (part.revision, part.snapshot.map(reached));
     let mut by_tag = BTreeMap::<String, Vec<Part<'a>>>::new();
     for backup in &own.backups {
         let tag = tag_of(&backup.manifest);
@@ -135,7 +193,8 @@ fn parts<'a>(own: &'a Catalog, ranks: &BTreeMap<String, usize>) -> Vec<Part<'a>>
     by_tag.values_mut().for_each(|parts| parts.sort_by_key(start));
     for (segment, bytes) in &own.segments {
         let parts = by_tag.entry(segment.tag.clone()).or_default();
-        let started = parts.partition_point(|it| start(it) <= (segment.last, Some(segment.until)));
+        let started =
+            parts.partition_point(|part| start(part) <= (segment.last, Some(segment.until)));
         if started == 0 {
             parts.insert(0, part(&segment.tag, segment.after, None));
         }
@@ -145,6 +204,6 @@ fn parts<'a>(own: &'a Catalog, ranks: &BTreeMap<String, usize>) -> Vec<Part<'a>>
         }
     }
     let mut all = Vec::from_iter(by_tag.into_values().flatten());
-    all.sort_by_key(|it| (it.rank, start(it)));
+    all.sort_by_key(|part| (part.rank, start(part)));
     all
 }

@@ -1,20 +1,19 @@
-//! The name and the content of a segment: consecutive whole revisions of one lineage.
+//! The name and the content of a segment: consecutive whole revisions of one history.
 //!
 //! The content is a zstd stream of length-delimited protobuf messages: a header, the revisions, and
 //! the SHA-256 of all that precedes it.
 
-use std::io::{self, BufRead, BufReader, Read, Write as _};
+use std::io::{self, BufReader, Read, Write as _};
 
 use bytes::Bytes;
 use etcd_operator_etcd::client::{Event, RecordHead};
-use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_types::Timestamp;
 use prost::Message;
 use sha2::{Digest as _, Sha256};
 
+use super::tail::Tail;
 use crate::encryption::{ENCRYPTED, Identities};
 use crate::error::Error;
-use crate::manifest::{ClusterLineage, Manifest};
 use crate::stream::WINDOW_LOG;
 use crate::take::LEVEL;
 
@@ -29,7 +28,7 @@ const LARGEST_ENTRY: u32 = 1 << 30;
 /// A segment, as its name describes it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Segment {
-    /// A digest of the EtcdBackup's name, the cluster, its lineage, and the recipients.
+    /// Stands for the EtcdBackup, the cluster, its lineage, the recipients and the history.
     pub tag: String,
     /// The revision before its first.
     pub after: i64,
@@ -43,27 +42,33 @@ pub struct Segment {
     pub is_encrypted: bool,
 }
 
-/// With other keys a new chain starts, so that a snapshot's key also opens its segments.
-pub(super) fn tag(backup: &str, of: &ClusterLineage, recipients: &[String]) -> String {
-    let ClusterLineage { cluster_uid, cluster_id, lineage } = of;
-    let keys = recipients.concat();
-    let digest = Sha256::digest(format!("{backup}/{cluster_uid}/{cluster_id}/{lineage}{keys}"));
-    hex(digest.get(..8).unwrap_or_default())
-}
-
-/// The tag of the segments that continue a snapshot.
-pub(super) fn tag_of(snapshot: &Manifest) -> String {
-    tag(&snapshot.backup, &snapshot.cluster_lineage(), &snapshot.recipients)
-}
-
 impl Segment {
     /// The name of its object in the store.
     #[must_use]
     pub fn name(&self) -> String {
         let Self { tag, after, last, from, until, is_encrypted } = self;
         let encryption = if *is_encrypted { ENCRYPTED } else { "" };
-        let (from, until) = (from.as_millis(), until.as_millis());
+        let from = from.as_millis();
+        let until = until.as_millis();
         format!("{DIRECTORY}/{tag}-{after:012}-{last:012}-{from}-{until}{SUFFIX}{encryption}")
+    }
+
+    pub(super) fn damaged(&self, why: &str) -> Error {
+        Error::Damaged(format!("{} {why}", self.name()))
+    }
+
+    fn torn(&self, error: &io::Error) -> Error {
+        self.damaged(&format!("is truncated or damaged: {error}"))
+    }
+
+    /// Decrypts it with keys that fit its snapshot, so that any failure means damage.
+    pub(super) fn decrypt(&self, stored: Bytes, keys: &Identities) -> Result<Bytes, Error> {
+        keys.decrypt_bytes(&self.name(), stored).map_err(|error| match error {
+            Error::Key(_) if !keys.is_empty() => {
+                self.damaged("is damaged: the key of its snapshot does not open it")
+            }
+            other => other,
+        })
     }
 
     /// Returns `None` if the name is not a segment's.
@@ -73,11 +78,14 @@ impl Segment {
         let is_encrypted = name.ends_with(ENCRYPTED);
         let [tag, after, last, from, until] = *Vec::from_iter(stem.split('-')) else { return None };
         let time = |text: &str| text.parse().ok().map(Timestamp::from_millis);
-        let (tag, after, last) = (tag.to_owned(), after.parse().ok()?, last.parse().ok()?);
+        let tag = tag.to_owned();
+        let after = after.parse().ok()?;
+        let last = last.parse().ok()?;
         let segment =
             Self { tag, after, last, from: time(from)?, until: time(until)?, is_encrypted };
-        let is_valid = segment.tag.bytes().all(|it| it.is_ascii_hexdigit()) && after <= last;
-        Some(segment).filter(|it| is_valid && it.from <= it.until && it.name() == name)
+        let is_valid = segment.tag.bytes().all(|digit| digit.is_ascii_hexdigit()) && after <= last;
+        Some(segment)
+            .filter(|segment| is_valid && segment.from <= segment.until && segment.name() == name)
     }
 }
 
@@ -88,6 +96,10 @@ struct Header {
     /// A segment that was renamed would stand for other revisions, or for another cluster's.
     #[prost(string, tag = "2")]
     name: String,
+    /// The digests of the last revisions before the segment, as its recorder saw them in etcd.
+    /// Releases up to 0.4.0 neither write nor read them.
+    #[prost(fixed32, repeated, tag = "3")]
+    follows: Vec<u32>,
 }
 
 /// One revision.
@@ -116,7 +128,7 @@ pub(super) struct Lease {
 
 impl Entry {
     pub(super) fn lease_ids(&self) -> impl Iterator<Item = i64> {
-        let heads = self.events.iter().filter_map(|it| RecordHead::decode(&*it.record).ok());
+        let heads = self.events.iter().filter_map(|event| RecordHead::decode(&*event.record).ok());
         heads.map(|head| head.lease).filter(|id| *id != 0)
     }
 }
@@ -129,11 +141,17 @@ pub(super) struct Encoder {
 
 impl Encoder {
     /// zstd sizes its tables for the entries, if these are known. Those of a stream take a megabyte.
-    pub(super) fn new(segment: &Segment, entries: Option<&[Entry]>) -> io::Result<Self> {
-        let header = Header { format: FORMAT, name: segment.name() };
+    pub(super) fn new(
+        segment: &Segment,
+        follows: &Tail,
+        entries: Option<&[Entry]>,
+    ) -> io::Result<Self> {
+        let header =
+            Header { format: FORMAT, name: segment.name(), follows: follows.digests.clone() };
         let bytes = entries.map(|entries| {
             let lengths = entries.iter().map(Message::encoded_len).chain([header.encoded_len()]);
-            (lengths.map(|it| size_of::<u32>() + it).sum::<usize>() + Sha256::output_size()) as u64
+            (lengths.map(|length| size_of::<u32>() + length).sum::<usize>() + Sha256::output_size())
+                as u64
         });
         let mut out = zstd::Encoder::new(Vec::new(), LEVEL)?;
         out.set_pledged_src_size(bytes)?;
@@ -144,7 +162,7 @@ impl Encoder {
 
     pub(super) fn add(&mut self, message: &impl Message) -> io::Result<()> {
         let bytes = message.encode_to_vec();
-        let length = u32::try_from(bytes.len()).ok().filter(|it| *it <= LARGEST_ENTRY);
+        let length = u32::try_from(bytes.len()).ok().filter(|length| *length <= LARGEST_ENTRY);
         let length = length.ok_or_else(|| io::Error::other("a revision has more than 1 GiB"))?;
         for part in [&length.to_be_bytes()[..], &bytes] {
             self.hasher.update(part);
@@ -159,38 +177,58 @@ impl Encoder {
     }
 }
 
-/// Visits the revisions of a segment. They may be used only once this has succeeded, because the
-/// digest comes last.
-pub(super) fn read<E: From<Error>>(
-    segment: &Segment,
-    stored: impl BufRead,
-    mut visit: impl FnMut(Entry) -> Result<(), E>,
-) -> Result<(), E> {
-    let damaged = |why: String| Error::Damaged(format!("{} {why}", segment.name()));
-    let torn = |error: io::Error| damaged(format!("is truncated or damaged: {error}"));
-    let mut decoder = zstd::Decoder::with_buffer(stored).map_err(torn)?;
-    decoder.window_log_max(WINDOW_LOG).map_err(torn)?;
-    let (mut input, mut hasher) = (BufReader::new(decoder), Sha256::new());
-    let header: Header = message(&mut input, &mut hasher).map_err(torn)?;
-    if header.format != FORMAT {
-        let why = format!("has format {}, but this program reads {FORMAT}", header.format);
-        return Err(damaged(format!("{why}; use a newer version")).into());
-    }
-    if header.name != segment.name() {
-        return Err(damaged(format!("was written as {}; restore that name", header.name)).into());
-    }
-    for previous in segment.after..segment.last {
-        let entry: Entry = message(&mut input, &mut hasher).map_err(torn)?;
-        if entry.revision != previous + 1 || entry.events.is_empty() {
-            return Err(damaged(format!("lacks revision {}", previous + 1)).into());
+/// A decrypted segment whose header has been read.
+pub(super) struct Reader<'a> {
+    segment: &'a Segment,
+    /// The revisions that precede it.
+    pub(super) follows: Tail,
+    input: BufReader<zstd::Decoder<'static, &'a [u8]>>,
+    hasher: Sha256,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn open(segment: &'a Segment, plain: &'a [u8]) -> Result<Self, Error> {
+        let torn = |error| segment.torn(&error);
+        let mut decoder = zstd::Decoder::with_buffer(plain).map_err(torn)?;
+        decoder.window_log_max(WINDOW_LOG).map_err(torn)?;
+        let mut input = BufReader::new(decoder);
+        let mut hasher = Sha256::new();
+        let header: Header = message(&mut input, &mut hasher).map_err(torn)?;
+        if header.format != FORMAT {
+            let why = format!("has format {}, but this program reads {FORMAT}", header.format);
+            return Err(segment.damaged(&format!("{why}; use a newer version")));
         }
-        visit(entry)?;
+        if header.name != segment.name() {
+            return Err(
+                segment.damaged(&format!("was written as {}; restore that name", header.name))
+            );
+        }
+        let follows = Tail { last: segment.after, digests: header.follows };
+        Ok(Self { segment, follows, input, hasher })
     }
-    let mut digest = Vec::new();
-    input.take(33).read_to_end(&mut digest).map_err(torn)?;
-    match *digest == *hasher.finalize() {
-        true => Ok(()),
-        false => Err(damaged("is damaged: its SHA-256 does not match".into()).into()),
+
+    /// Visits the revisions. They and the header may be trusted only once this has succeeded, because
+    /// the digest comes last.
+    pub(super) fn visit<E: From<Error>>(
+        self,
+        mut visit: impl FnMut(Entry) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let Self { segment, mut input, mut hasher, .. } = self;
+        let torn = |error| segment.torn(&error);
+        for previous in segment.after..segment.last {
+            let entry: Entry = message(&mut input, &mut hasher).map_err(torn)?;
+            if entry.revision != previous + 1 || entry.events.is_empty() {
+                return Err(segment.damaged(&format!("lacks revision {}", previous + 1)).into());
+            }
+            visit(entry)?;
+        }
+        // One more byte shows whether anything follows the digest.
+        let mut digest = Vec::new();
+        input.take(Sha256::output_size() as u64 + 1).read_to_end(&mut digest).map_err(torn)?;
+        if *digest != *hasher.finalize() {
+            return Err(segment.damaged("is damaged: its SHA-256 does not match").into());
+        }
+        Ok(())
     }
 }
 
@@ -199,7 +237,7 @@ pub(super) fn read<E: From<Error>>(
 /// # Errors
 /// `Damaged` if it is truncated or altered, or was written under another name.
 pub fn verify(segment: &Segment, stored: Bytes, keys: &Identities) -> Result<(), Error> {
-    read(segment, &*keys.decrypt_bytes(&segment.name(), stored)?, |_| Ok(()))
+    Reader::open(segment, &segment.decrypt(stored, keys)?)?.visit(|_| Ok(()))
 }
 
 fn message<M: Message + Default>(input: &mut impl Read, hasher: &mut Sha256) -> io::Result<M> {
@@ -224,7 +262,7 @@ mod tests {
     fn stored(revisions: &[i64]) -> (Segment, Vec<u8>) {
         let segment =
             Segment::parse("history/ab-000000000007-000000000009-1000-2000.log.zst").unwrap();
-        let mut encoder = Encoder::new(&segment, None).unwrap();
+        let mut encoder = Encoder::new(&segment, &Tail::default(), None).unwrap();
         for &revision in revisions {
             let events = vec![Event { is_deletion: false, record: b"\x0a\x03key".into() }];
             encoder.add(&Entry { revision, time: 1500, events, leases: Vec::new() }).unwrap();
@@ -234,7 +272,7 @@ mod tests {
 
     fn entries(segment: &Segment, bytes: &[u8]) -> Result<Vec<Entry>, Error> {
         let mut all = Vec::new();
-        read::<Error>(segment, bytes, |entry| {
+        Reader::open(segment, bytes)?.visit::<Error>(|entry| {
             all.push(entry);
             Ok(())
         })?;
@@ -251,7 +289,7 @@ mod tests {
             for bit in 0..8 {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1 << bit;
-                assert!(entries(&segment, &changed).ok().is_none_or(|it| it == intact), "{at}");
+                assert!(entries(&segment, &changed).ok().is_none_or(|read| read == intact), "{at}");
             }
         }
     }

@@ -17,8 +17,9 @@ use self::snapshots::Snapshots;
 pub use self::snapshots::{SNAPSHOTS, SnapshotSpace};
 use super::budget::{Budget, Room, Shortage};
 use super::catalog::Catalog;
-use super::record::Notice;
+use super::notice::Notice;
 use super::report::{Summary, if_news};
+use super::retain::{Cause, Removal};
 use super::segment::Segment;
 use crate::encryption::Cipher;
 use crate::error::{Error, FailureReason};
@@ -55,8 +56,9 @@ impl Copy {
     /// Looks at the catalog without the damaged segments.
     pub(super) fn intact<T>(&mut self, look: impl FnOnce(&Catalog) -> T) -> T {
         let segments = &mut self.catalog.segments;
-        let damaged =
-            Vec::from_iter(self.damaged.iter().filter_map(|it| segments.remove_entry(it)));
+        let damaged = Vec::from_iter(
+            self.damaged.iter().filter_map(|segment| segments.remove_entry(segment)),
+        );
         let seen = look(&self.catalog);
         self.catalog.segments.extend(damaged);
         seen
@@ -87,8 +89,10 @@ struct Known {
     failure: Option<(FailureReason, String)>,
     /// Why a deletion has failed since the last listing.
     refusal: Option<(FailureReason, String)>,
-    /// How the last round of the upkeep has ended: its refusal, and what to tell the user.
-    upkeep: (Option<FailureReason>, String),
+    /// Why a deletion was refused in the last round of the upkeep.
+    prune_reason: Option<FailureReason>,
+    /// What has failed in that round, for the user.
+    upkeep_message: String,
 }
 
 /// A listing that is in progress.
@@ -156,10 +160,13 @@ impl State {
     /// The other recorder lists and prunes the store, and its owner reports.
     pub(super) fn stand_by(&self) {
         let mut known = self.known();
-        (known.copy.catalog, known.is_listed) = (Catalog::default(), false);
-        (known.summary, known.refusal) = (None, None);
+        known.copy.catalog = Catalog::default();
+        known.is_listed = false;
+        known.summary = None;
+        known.refusal = None;
     }
 
+    /// Adds a segment that the recorder has stored.
     pub(super) fn wrote(&self, segment: &Segment, bytes: u64, is_standby: bool) {
         let mut known = self.known();
         if segment.is_encrypted {
@@ -176,9 +183,13 @@ impl State {
         }
     }
 
-    pub(super) fn pruned(&self, is_snapshot: bool, is_early: bool) {
-        let mut known = self.known();
-        known.is_shortened = is_early || known.is_shortened && !is_snapshot;
+    /// The window counts as shortened from an early removal until a snapshot expires by its age.
+    pub(super) fn pruned(&self, removal: &Removal) {
+        match removal.cause {
+            Cause::NoRoom => self.known().is_shortened = true,
+            Cause::Expired if removal.snapshot.is_some() => self.known().is_shortened = false,
+            Cause::Expired => {}
+        }
     }
 
     pub(super) fn refuses_deletions(&self) -> bool {
@@ -197,7 +208,8 @@ impl State {
         let (reason, refusal) = known.refusal.clone().unzip();
         let text = failure.map(Error::to_string).or(refusal).unwrap_or_default();
         // The text of a refusal names another object each time.
-        let (last_reason, last_text) = std::mem::replace(&mut known.upkeep, (reason, text.clone()));
+        let last_reason = std::mem::replace(&mut known.prune_reason, reason);
+        let last_text = std::mem::replace(&mut known.upkeep_message, text.clone());
         let is_news = reason != last_reason || failure.is_some() && text != last_text;
         Some(text).filter(|text| is_news && !text.is_empty())
     }
@@ -207,7 +219,8 @@ impl State {
         let mut known = self.known();
         match notice {
             Notice::Stored(segment) => {
-                (known.stored_at, known.failure) = (Some(Instant::now()), None);
+                known.stored_at = Some(Instant::now());
+                known.failure = None;
                 known.summary.iter_mut().for_each(|summary| summary.extend(segment));
                 // After an interruption there may be a new window, which may need a snapshot.
                 let last = known.end.replace((segment.last, segment.until));
@@ -221,6 +234,8 @@ impl State {
             }
             Notice::Watching(..) => return known.failure.is_none(),
             Notice::Gap(..)
+            | Notice::Diverged(_)
+            | Notice::Unproven(_)
             | Notice::BackedUp(_)
             | Notice::Shortened(_)
             | Notice::UpkeepFailed(_) => {}
@@ -233,7 +248,7 @@ impl State {
     #[must_use]
     pub fn report(&self, last: &Recording, now: Timestamp) -> Recording {
         let known = self.known();
-        let bytes = |of: fn(Room) -> u64| known.room.and_then(|it| i64::try_from(of(it)).ok());
+        let bytes = |of: fn(Room) -> u64| known.room.and_then(|room| i64::try_from(of(room)).ok());
         let mut next = Recording {
             time: now.to_string(),
             cap_bytes: bytes(|room| room.cap),
@@ -241,15 +256,16 @@ impl State {
             needs_snapshot: known.snapshots.is_needed,
             shortened: known.is_shortened,
             reason: String::new(),
-            prune_reason: known.upkeep.0.map(|it| it.to_string()).unwrap_or_default(),
-            message: known.upkeep.1.clone(),
+            prune_reason: known.prune_reason.map(|reason| reason.to_string()).unwrap_or_default(),
+            message: known.upkeep_message.clone(),
             ..last.clone()
         };
         known.summary.iter().for_each(|summary| summary.fill(&mut next));
         if known.stored_at.is_some_and(|at| at.elapsed() > TOLERATED_LAG) {
             let hangs = || (FailureReason::StoreUnavailable, "the store does not respond".into());
             let (reason, message) = known.failure.clone().unwrap_or_else(hangs);
-            (next.reason, next.message) = (reason.to_string(), message);
+            next.reason = reason.to_string();
+            next.message = message;
         } else if known.snapshots.lacks_base && !next.windows.is_empty() {
             next.reason = FailureReason::NoSnapshot.to_string();
             next.message =
@@ -274,14 +290,16 @@ impl Listing<'_> {
     pub(super) fn end_with_snapshots(self, mut own: Catalog) {
         let mut known = self.state.known();
         let last = &mut known.copy.catalog;
-        (own.segments, own.is_truncated) = (std::mem::take(&mut last.segments), last.is_truncated);
+        own.segments = std::mem::take(&mut last.segments);
+        own.is_truncated = last.is_truncated;
         own.sort();
         self.replace(&mut known, own);
     }
 
     fn replace(&self, known: &mut Known, own: Catalog) {
         known.snapshots.listed(&own, self.is_complete);
-        (known.copy.catalog, known.is_listed) = (own, true);
+        known.copy.catalog = own;
+        known.is_listed = true;
     }
 }
 

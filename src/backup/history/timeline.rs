@@ -47,10 +47,11 @@ fn join<'a>(
         match all.iter_mut().rev().take(OPEN_RUNS).find(joins) {
             Some(Run { whole, parts, changed }) => {
                 if next.last > whole.last {
-                    (whole.last, *changed) = (next.last, next.from);
+                    whole.last = next.last;
+                    *changed = next.from;
                 }
-                (whole.from, whole.until) =
-                    (whole.from.min(next.from), whole.until.max(next.until));
+                whole.from = whole.from.min(next.from);
+                whole.until = whole.until.max(next.until);
                 parts.push(next);
             }
             None => all.push(Run { whole: next.clone(), parts: vec![next], changed: next.from }),
@@ -82,9 +83,9 @@ impl Run<'_> {
     /// A time of this run at which the cluster had reached a revision. That is `hint` if the
     /// segments allow it, which they do not if it is from another clock.
     pub(super) fn time_of(&self, revision: i64, hint: Timestamp) -> Timestamp {
-        let started = self.parts.partition_point(|it| it.after <= revision);
-        let earlier = self.parts.iter().take(started).rev().skip_while(|it| it.last < revision);
-        let around = Vec::from_iter(earlier.take_while(|it| it.last >= revision));
+        let started = self.parts.partition_point(|part| part.after <= revision);
+        let earlier = self.parts.iter().take(started).rev().skip_while(|part| part.last < revision);
+        let around = Vec::from_iter(earlier.take_while(|part| part.last >= revision));
         let (Some(first), Some(last)) = (around.last(), around.first()) else {
             return self.whole.from;
         };
@@ -103,7 +104,8 @@ pub(super) fn recorded_since(runs: &[Run<'_>], mut revision: i64, mut hint: Time
     for run in runs {
         if run.whole.last >= revision {
             total += run.whole.until.since(run.time_of(revision, hint));
-            (revision, hint) = (run.whole.last, run.whole.until);
+            revision = run.whole.last;
+            hint = run.whole.until;
         }
     }
     total
@@ -115,19 +117,20 @@ pub(super) mod tests {
 
     /// The revisions after one and up to another, and two times in seconds.
     pub(in crate::history) fn segment(tag: &str, [after, last, from, until]: [i64; 4]) -> Segment {
-        let (from, until) = (Timestamp::from_seconds(from), Timestamp::from_seconds(until));
+        let from = Timestamp::from_seconds(from);
+        let until = Timestamp::from_seconds(until);
         Segment { tag: tag.into(), after, last, from, until, is_encrypted: false }
     }
 
     fn sorted(all: &[[i64; 4]]) -> Vec<Segment> {
-        let mut all = Vec::from_iter(all.iter().map(|it| segment("a", *it)));
+        let mut all = Vec::from_iter(all.iter().map(|numbers| segment("a", *numbers)));
         all.sort();
         all
     }
 
     #[track_caller]
     fn assert_runs(all: &[[i64; 4]], expected: &[[i64; 4]]) {
-        let found = Vec::from_iter(timed_runs(&sorted(all)).into_iter().map(|it| it.whole));
+        let found = Vec::from_iter(timed_runs(&sorted(all)).into_iter().map(|run| run.whole));
         assert_eq!(found, sorted(expected));
     }
 

@@ -12,9 +12,11 @@ use tokio::time::{Instant, sleep, timeout};
 use super::bundle;
 use super::catalog::Catalog;
 use super::listing::MOST_SEGMENTS;
-use super::record::{Notice, Recorded, Recorder};
-use super::retain::{Limits, Removal, removals};
-use super::segment::{self, Segment, tag_of};
+use super::notice::Notice;
+use super::recorder::{Recorded, Recorder};
+use super::retain::{Cause, Limits, removals};
+use super::segment::{self, Segment};
+use super::tag::{HistoryId, family_in, family_of, history_in};
 use crate::error::Error;
 use crate::manifest::{Manifest, Name};
 use crate::progress::Progress;
@@ -38,6 +40,12 @@ struct Listed {
     expires: Instant,
 }
 
+/// What an update of the catalog has done.
+struct Updated {
+    is_wholly_listed: bool,
+    pruned: Result<(), Error>,
+}
+
 impl Recorder<'_> {
     /// Takes the snapshots that are needed, for an owner that has no other way to take them.
     pub async fn take_snapshots(&self) -> Infallible {
@@ -53,10 +61,11 @@ impl Recorder<'_> {
     }
 
     async fn take_snapshot(&self) -> Result<(), Error> {
-        let (now, progress) = ((self.clock)(), Progress::default());
+        let now = (self.clock)();
+        let progress = Progress::default();
         let id = format!("{}-{}", self.request.id, now.as_millis());
         let request = Request { id, ..self.request.clone() };
-        let (etcd, ..) = self.source(request.cluster_id).await?;
+        let etcd = self.member(request.cluster_id).await?.etcd;
         let space = self.state.snapshot_space();
         let taken = take(&*etcd, self.store, &space, &request, now, &progress).await?;
         drop(space);
@@ -68,8 +77,10 @@ impl Recorder<'_> {
         prune(self.store, owner, Retention::default(), None, now).await.map(drop)
     }
 
+    /// Runs a round whenever one is due.
     pub(super) async fn keep_up(&self, recorded: &Recorded) -> Infallible {
-        let (mut listed, mut interval) = (None, Duration::ZERO);
+        let mut listed = None;
+        let mut interval = Duration::ZERO;
         loop {
             let _ = timeout(interval, self.state.due.notified()).await;
             let failure = match (self.is_standby)() {
@@ -89,10 +100,11 @@ impl Recorder<'_> {
         }
     }
 
+    /// Lists, prunes and merges once.
     async fn round(&self, recorded: &Recorded, listed: &mut Option<Listed>) -> Result<(), Error> {
-        let (is_listed, pruned) = self.update(recorded, listed, 0).await?;
-        let mut result = pruned.and(self.merge(&recorded.tag).await);
-        if is_listed {
+        let Updated { is_wholly_listed, pruned } = self.update(recorded, listed, 0).await?;
+        let mut result = pruned.and(self.merge(&recorded.tag()).await);
+        if is_wholly_listed {
             self.store.remove_staged(segment::DIRECTORY, INTERVAL, |_| true);
             if !self.state.is_writing_snapshot() {
                 self.store.remove_staged("", ABANDONED_AFTER, |name| Name::parse(name).is_some());
@@ -102,19 +114,20 @@ impl Recorder<'_> {
         result
     }
 
-    /// Lists the store, prunes it, and decides whether a snapshot is due. Returns whether the whole
-    /// store was listed, and the result of pruning.
+    /// Lists the store, prunes it, and decides whether a snapshot is due.
     async fn update(
         &self,
         recorded: &Recorded,
         listed: &mut Option<Listed>,
         incoming: u64,
-    ) -> Result<(bool, Result<(), Error>), Error> {
-        let (announced, _turn) = (self.state.announced(), self.state.turn.lock().await);
-        let is_listed = self.refresh(&recorded.tag, announced, listed).await?;
+    ) -> Result<Updated, Error> {
+        let announced = self.state.announced();
+        let _turn = self.state.turn.lock().await;
+        let is_wholly_listed = self.refresh(&recorded.family, announced, listed).await?;
+        self.state.with_copy(|copy| follow_newest_history(recorded, &copy.catalog));
         let pruned = self.prune(recorded, incoming).await;
-        self.state.assess(announced, &recorded.tag, self.window, (self.clock)())?;
-        Ok((is_listed, pruned))
+        self.state.assess(announced, &recorded.tag(), self.window, (self.clock)())?;
+        Ok(Updated { is_wholly_listed, pruned })
     }
 
     async fn prune_bundles(&self) -> Result<(), Error> {
@@ -130,33 +143,37 @@ impl Recorder<'_> {
     /// Updates the catalog in memory. Returns whether the whole store was listed.
     async fn refresh(
         &self,
-        tag: &str,
+        own_family: &str,
         announced: u64,
         listed: &mut Option<Listed>,
     ) -> Result<bool, Error> {
         let Request { backup, cluster_uid, .. } = self.request;
         let is_on_disk = self.state.is_on_disk();
         // A bucket may be shared with a cluster of the same name, while a directory is not.
-        let is_own =
-            |it: &Manifest| it.backup == *backup && (is_on_disk || it.cluster_uid == *cluster_uid);
-        let current = listed.as_mut().filter(|it| !is_on_disk && Instant::now() < it.expires);
-        if current.as_ref().is_some_and(|it| it.announced == announced) {
+        let is_own = |manifest: &Manifest| {
+            manifest.backup == *backup && (is_on_disk || manifest.cluster_uid == *cluster_uid)
+        };
+        let current = listed.as_mut().filter(|last| !is_on_disk && Instant::now() < last.expires);
+        if current.as_ref().is_some_and(|last| last.announced == announced) {
             return Ok(false);
         }
         let listing = self.state.begin_listing();
         let mut own = Catalog::of_snapshots(self.store).await?;
-        let all = BTreeSet::from_iter(own.backups.iter().map(|it| tag_of(&it.manifest)));
+        let all = families(&own);
         let manifests = own.backups.len();
-        own.backups.retain(|it| is_own(&it.manifest));
+        own.retain_snapshots(is_own);
         if let Some(current) = current {
             current.announced = announced;
             listing.end_with_snapshots(own);
             return Ok(false);
         }
-        let tags = BTreeSet::from_iter(own.backups.iter().map(|it| tag_of(&it.manifest)));
-        // In a directory, the segments without any snapshot are a predecessor's.
-        let is_wanted =
-            |it: &str| it == tag || tags.contains(it) || is_on_disk && !all.contains(it);
+        let with_own_snapshot = families(&own);
+        let is_wanted = |tag: &str| {
+            let family = family_in(tag);
+            // In a directory, the segments without any snapshot are a predecessor's.
+            let is_left_over = is_on_disk && !all.contains(family);
+            family == own_family || with_own_snapshot.contains(family) || is_left_over
+        };
         let pages = own.add_segments(self.store, is_wanted).await?;
         let cost = PER_REQUEST * u32::try_from(manifests + pages).unwrap_or(u32::MAX);
         *listed = Some(Listed { announced, expires: Instant::now() + cost.max(BUCKET_INTERVAL) });
@@ -172,7 +189,7 @@ impl Recorder<'_> {
             return Ok(());
         }
         // A snapshot that has just been taken may be what lets the oldest one go.
-        let (_, pruned) = self.update(recorded, &mut None, bytes).await?;
+        let Updated { pruned, .. } = self.update(recorded, &mut None, bytes).await?;
         let room = self.state.room()?;
         match room.fits_segment(bytes) {
             true => Ok(()),
@@ -183,7 +200,8 @@ impl Recorder<'_> {
     async fn prune(&self, recorded: &Recorded, incoming: u64) -> Result<(), Error> {
         let room = self.state.room()?;
         let limits = Limits {
-            current: (&recorded.tag, &recorded.lineage),
+            tag: &recorded.tag(),
+            history: HistoryId { cluster: recorded.lineage.clone(), number: recorded.history() },
             window: self.window,
             bytes: room.history,
             incoming: if room.is_writable(incoming) { incoming } else { 0 },
@@ -199,11 +217,11 @@ impl Recorder<'_> {
             }),
             _ => Ok(removals(&copy.catalog, &limits)),
         })?;
-        for Removal { segments, snapshot, is_early } in all {
-            self.remove(&segments, snapshot.as_ref()).await;
-            self.state.pruned(snapshot.is_some(), is_early);
-            if is_early && !self.state.refuses_deletions() {
-                self.tell(Notice::Shortened(snapshot.as_ref()));
+        for removal in all {
+            self.remove(&removal.segments, removal.snapshot.as_ref()).await;
+            self.state.pruned(&removal);
+            if removal.cause == Cause::NoRoom && !self.state.refuses_deletions() {
+                self.tell(Notice::Shortened(removal.snapshot.as_ref()));
             }
         }
         Ok(())
@@ -222,7 +240,7 @@ impl Recorder<'_> {
         if let Some(name) = snapshot
             && (has_more || self.attempt(self.store.remove(name)).await)
         {
-            self.state.with_copy(|copy| copy.catalog.backups.retain(|it| it.name != *name));
+            self.state.with_copy(|copy| copy.catalog.backups.retain(|backup| backup.name != *name));
         }
     }
 
@@ -235,5 +253,23 @@ impl Recorder<'_> {
             }
         }
         !self.state.is_on_disk()
+    }
+}
+
+fn families(catalog: &Catalog) -> BTreeSet<String> {
+    catalog.backups.iter().map(|backup| family_of(&backup.manifest)).collect()
+}
+
+/// Another writer may have begun a history. All further snapshots are then of that one.
+fn follow_newest_history(recorded: &Recorded, own: &Catalog) {
+    for manifest in
+        own.manifests().filter(|manifest| manifest.cluster_lineage() == recorded.lineage)
+    {
+        recorded.advance_to(manifest.history);
+    }
+    if let Some(last) =
+        own.segments.keys().rfind(|segment| family_in(&segment.tag) == recorded.family)
+    {
+        recorded.advance_to(history_in(&last.tag));
     }
 }

@@ -7,16 +7,18 @@
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;
 
-use etcd_operator_etcd::client::Event;
 use etcd_operator_types::Timestamp;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::listing::visit_from;
+use super::notice::Notice;
 use super::receive::{Pending, add_leases};
-use super::record::{Notice, RECORDING_DELAY, Recorded, Recorder};
+use super::recorder::{Position, RECORDING_DELAY, Recorded, Recorder};
 use super::segment::{Encoder, Segment};
 use super::source::Source;
+use super::tag::history_in;
+use super::tail::{Detail, TAIL_LENGTH, Tails};
 use crate::error::{Error, from_io};
 
 /// A standby lists the newest segments with the first of its own after this time.
@@ -26,23 +28,25 @@ const HELD_BYTES: usize = 16 << 20;
 /// Compressing less than this takes less time than handing it to another thread.
 const INLINE_BYTES: usize = 16 << 10;
 
-/// The newest stored revision.
-#[derive(Clone, Default)]
-pub(super) struct End {
-    pub(super) revision: i64,
-    pub(super) time: Timestamp,
-    /// Its events, if it was recorded and not just reached.
-    pub(super) events: Option<Vec<Event>>,
-    /// The segments that may continue it have names that sort after this one.
-    pub(super) listed_from: String,
+/// How far segments reach. The time orders the empty ones.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Reach {
+    revision: i64,
+    time: Timestamp,
+}
+
+impl Reach {
+    fn of(segment: &Segment) -> Self {
+        Self { revision: segment.last, time: segment.until }
+    }
 }
 
 /// A compressed segment.
 struct Encoded {
     segment: Segment,
     bytes: Vec<u8>,
-    /// The events of its last revision.
-    events: Option<Vec<Event>>,
+    /// The last revisions up to its end.
+    tails: Tails,
     closed: Instant,
 }
 
@@ -55,111 +59,129 @@ struct Held {
 }
 
 impl Recorder<'_> {
-    /// Stores what is queued, until the queue is closed.
+    /// Stores what is queued, until the queue is closed. `tails` precede the first segment.
     pub(super) async fn upload(
         &self,
         etcd: &dyn Source,
         recorded: &Recorded,
         mut queued: mpsc::Receiver<Pending>,
-        end: &mut End,
+        mut tails: Tails,
+        position: &mut Position,
     ) -> Result<(), Error> {
         let mut held = Held { segments: VecDeque::new(), checked: Instant::now(), covering: None };
         let mut ttls = HashMap::new();
         while let Some(mut pending) = queued.recv().await {
             add_leases(etcd, &mut pending.entries, &mut ttls).await;
-            held.segments.push_back(encode(pending).await?);
+            let encoded = encode(pending, tails).await?;
+            tails = encoded.tails.clone();
+            held.segments.push_back(encoded);
             let is_standby = (self.is_standby)();
-            let is_full = held.segments.iter().map(|it| it.bytes.len()).sum::<usize>() > HELD_BYTES;
+            let is_full =
+                held.segments.iter().map(|encoded| encoded.bytes.len()).sum::<usize>() > HELD_BYTES;
             let is_due = is_full || held.checked.elapsed() >= CHECK_INTERVAL;
             // After a failover, the earlier segments are probably stored.
             let has_taken_over = !is_standby && held.segments.len() > 1;
             if is_standby && is_due || has_taken_over {
-                self.check(&recorded.tag, &mut held, end).await?;
+                self.check(recorded, &mut held, position).await?;
             }
             if !is_standby || held.covering.is_some() {
-                self.flush(recorded, &mut held, end).await?;
+                self.flush(recorded, &mut held, position).await?;
             }
         }
         // This may be the last that is heard of the cluster.
         if !held.segments.is_empty() {
-            self.check(&recorded.tag, &mut held, end).await?;
+            self.check(recorded, &mut held, position).await?;
         }
-        self.flush(recorded, &mut held, end).await
+        self.flush(recorded, &mut held, position).await
     }
 
     /// Drops the segments that the other recorder has stored, and takes over if that is late.
-    async fn check(&self, tag: &str, held: &mut Held, end: &mut End) -> Result<(), Error> {
+    async fn check(
+        &self,
+        recorded: &Recorded,
+        held: &mut Held,
+        position: &mut Position,
+    ) -> Result<(), Error> {
         let own = held.covering.as_deref().unwrap_or_default();
-        let first = held.segments.front().map_or(0, |it| it.segment.after);
-        // How far the store reaches from the first of these without a hole, and its newest time.
-        let (mut stored, mut newest) = ((first, Timestamp::EPOCH), (0, Timestamp::EPOCH));
-        let offset = end.listed_from.clone();
-        let visit = |it: Segment| {
-            if it.after <= stored.0 {
-                stored = stored.max((it.last, it.until));
-                // Nothing that is held depends on this one, so the next check starts after it.
-                if it.last <= first {
-                    end.listed_from = it.name();
+        let first = held.segments.front().map_or(0, |encoded| encoded.segment.after);
+        let mut without_hole = Reach { revision: first, time: Timestamp::EPOCH };
+        let mut of_other_recorder = Reach::default();
+        let offset = position.listed_from.clone();
+        let visit = |segment: Segment| {
+            if segment.tag != position.tag {
+                return recorded.advance_to(history_in(&segment.tag));
+            }
+            if segment.after <= without_hole.revision {
+                without_hole = without_hole.max(Reach::of(&segment));
+                // Nothing that is held depends on this segment, so the next check starts after it.
+                if segment.last <= first {
+                    position.listed_from = segment.name();
                 }
             }
-            if !own.contains(&it) {
-                newest = newest.max((it.last, it.until));
+            if !own.contains(&segment) {
+                of_other_recorder = of_other_recorder.max(Reach::of(&segment));
             }
         };
-        visit_from(self.store, tag, &offset, visit).await?;
-        let own_end = own.last().map(|it| it.until);
-        let is_stored = |it: &mut Encoded| (it.segment.last, it.segment.until) <= stored;
+        visit_from(self.store, &position.tag, &offset, visit).await?;
+
+        let is_stored = |encoded: &mut Encoded| Reach::of(&encoded.segment) <= without_hole;
         while let Some(stored) = held.segments.pop_front_if(is_stored) {
-            self.reach(stored.segment, stored.events, end);
+            self.advance(position, &stored.segment, stored.tails);
         }
-        let is_late = match own_end {
-            Some(time) => time.since(newest.1) > RECORDING_DELAY,
-            None => held.segments.front().is_some_and(|it| it.closed.elapsed() > RECORDING_DELAY),
+        let delay = match own.last() {
+            Some(last) => Some(last.until.since(of_other_recorder.time)),
+            None => held.segments.front().map(|oldest| oldest.closed.elapsed()),
         };
-        (held.checked, held.covering) = (Instant::now(), is_late.then(Vec::new));
+        held.checked = Instant::now();
+        held.covering = delay.is_some_and(|delay| delay > RECORDING_DELAY).then(Vec::new);
         Ok(())
     }
 
+    /// Stores all segments that are held.
     async fn flush(
         &self,
         recorded: &Recorded,
         held: &mut Held,
-        end: &mut End,
+        position: &mut Position,
     ) -> Result<(), Error> {
-        while let Some(Encoded { segment, bytes, events, .. }) = held.segments.pop_front() {
-            let bytes = self.cipher().encrypt_bytes(bytes)?;
+        while let Some(Encoded { segment, bytes, tails, .. }) = held.segments.pop_front() {
+            let bytes = self.cipher().encrypt_bytes(bytes, &tails.outline.to_note())?;
             self.make_room(recorded, bytes.len() as u64).await?;
             self.put(&segment, bytes).await?;
-            match (self.is_standby)() {
-                true => held.covering.iter_mut().for_each(|own| own.push(segment.clone())),
-                false => (held.covering, end.listed_from) = (None, segment.name()),
+            if !(self.is_standby)() {
+                held.covering = None;
+                position.listed_from = segment.name();
+            } else if let Some(own) = &mut held.covering {
+                own.push(segment.clone());
             }
-            self.reach(segment, events, end);
+            self.advance(position, &segment, tails);
         }
         Ok(())
     }
 
-    fn reach(&self, segment: Segment, events: Option<Vec<Event>>, end: &mut End) {
-        end.events = events.or(end.events.take().filter(|_| end.revision == segment.last));
-        (end.revision, end.time) = (segment.last, segment.until);
-        self.tell(Notice::Stored(&segment));
-    }
-
-    pub(super) async fn put(&self, segment: &Segment, bytes: Vec<u8>) -> Result<(), Error> {
-        let size = bytes.len() as u64;
-        self.store.put(&segment.name(), bytes).await?;
-        self.state.wrote(segment, size, (self.is_standby)());
-        Ok(())
+    /// Moves the position to the end of a segment whose revisions are stored.
+    fn advance(&self, position: &mut Position, segment: &Segment, tails: Tails) {
+        position.revision = segment.last;
+        position.time = segment.until;
+        position.tail = tails.content;
+        position.detail = Detail::Content;
+        self.tell(Notice::Stored(segment));
     }
 }
 
-async fn encode(Pending { segment, entries, bytes }: Pending) -> Result<Encoded, Error> {
+/// Compresses a segment that follows these tails.
+async fn encode(pending: Pending, mut tails: Tails) -> Result<Encoded, Error> {
+    let Pending { segment, entries, bytes } = pending;
     let closed = Instant::now();
     let encode = move || {
-        let mut encoder = Encoder::new(&segment, Some(&entries))?;
-        entries.iter().try_for_each(|entry| encoder.add(entry))?;
-        let events = entries.into_iter().next_back().map(|entry| entry.events);
-        Ok(Encoded { segment, bytes: encoder.finish()?, events, closed })
+        let mut encoder = Encoder::new(&segment, &tails.content, Some(&entries))?;
+        for entry in &entries {
+            encoder.add(entry)?;
+            if entry.revision > segment.last - TAIL_LENGTH {
+                tails.push(entry.revision, &entry.events);
+            }
+        }
+        Ok(Encoded { segment, bytes: encoder.finish()?, tails, closed })
     };
     let encoded = match bytes < INLINE_BYTES {
         true => encode(),

@@ -4,33 +4,38 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_backup::Store;
-use etcd_operator_backup::history::{Catalog, local_zone};
+use etcd_operator_backup::history::{Catalog, Damage, local_zone};
+use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
 
 use super::error::SnapshotError;
-use super::rows::{Row, print};
+use super::rows::{Row, print, print_damage};
 
 #[derive(Args)]
 pub(super) struct List {
     /// The directory to list.
     dir: PathBuf,
     #[command(flatten)]
+    identity: IdentityFlag,
+    #[command(flatten)]
     format: Format,
 }
 
 impl List {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let store = Store::directory(&self.dir)?;
+        let store = Store::directory(&self.dir)?.with_keys(self.identity.keys());
         let listing = store.list().await?;
-        let rows: Vec<Row> =
-            listing.backups.iter().map(|backup| Row::of_backup(&self.dir, backup)).collect();
-        print(self.format, &rows);
-        let catalog = Catalog::of(&store).await?;
-        if !catalog.segments.is_empty() {
-            for window in catalog.windows() {
-                errln!("restorable: {}", window.describe(&local_zone()));
-            }
+        let mut catalog = Catalog::of(&store).await?;
+        let is_continuous = !catalog.segments.is_empty();
+        // Only the content of the files shows which windows can be had.
+        let damage =
+            if is_continuous { catalog.drop_damaged(&store).await? } else { Damage::default() };
+        let intact = listing.backups.iter().filter(|backup| catalog.backups.contains(backup));
+        print(self.format, &Vec::from_iter(intact.map(|backup| Row::of_backup(&self.dir, backup))));
+        if is_continuous {
+            print_windows(&catalog);
+            print_damage(&damage);
             warn(&catalog);
         }
         for (name, error) in &listing.damaged {
@@ -43,5 +48,19 @@ impl List {
             );
         }
         Ok(())
+    }
+}
+
+fn print_windows(catalog: &Catalog) {
+    for end in catalog.ends().iter().rev() {
+        let window = end.window.describe(&local_zone());
+        if end.is_abandoned {
+            errln!(
+                "restorable: {window}, of an abandoned history that ends at {}",
+                end.moment.flag()
+            );
+        } else {
+            errln!("restorable: {window}");
+        }
     }
 }

@@ -2,8 +2,9 @@
 
 use std::path::Path;
 
+use etcd_operator_backup::history::Damage;
 use etcd_operator_backup::{Backup, Manifest, Verified};
-use etcd_operator_command::output::{Format, Output, outln, size, table};
+use etcd_operator_command::output::{Format, Output, errln, outln, size, table};
 use serde_json::{Value, json};
 
 /// A backup or snapshot.
@@ -66,5 +67,13 @@ pub(super) fn print(format: Format, rows: &[Row]) {
             }));
             print!("{}", table(&cells));
         }
+    }
+}
+
+/// Names the damaged files of a continuous backup, and counts those that could not be read.
+pub(super) fn print_damage(damage: &Damage) {
+    damage.files.iter().for_each(|why| errln!("{why}"));
+    if damage.locked > 0 {
+        errln!("{} encrypted segments were not verified; pass --identity FILE", damage.locked);
     }
 }

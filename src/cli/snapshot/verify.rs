@@ -5,11 +5,12 @@ use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::history::{self, Catalog};
+use etcd_operator_backup::history::{Catalog, check_joints};
 use etcd_operator_backup::{
-    DiskReserve, Expected, FailureReason, Identities, LARGEST_SNAPSHOT, SpaceCheck as _, Store,
-    counted, digest, unpack, verify_up_to,
+    DiskReserve, Error, Expected, Identities, LARGEST_SNAPSHOT, SpaceCheck as _, Store, counted,
+    digest, unpack, verify_up_to,
 };
+use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
@@ -18,7 +19,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::{open, walk, with_bar};
-use super::rows::{Row, print};
+use super::rows::{Row, print, print_damage};
 use super::usage::PACKED;
 
 #[derive(Args)]
@@ -37,16 +38,25 @@ pub(super) struct Verify {
 
 impl Verify {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let (mut files, keys) = (Vec::new(), &self.identity.keys());
+        // The temporary files have decrypted data, so an interruption must remove them too.
+        tokio::select! {
+            verified = self.verify() => verified,
+            () = shutdown_signal() => Err(SnapshotError::Interrupted),
+        }
+    }
+
+    async fn verify(&self) -> Result<(), SnapshotError> {
+        let mut files = Vec::new();
+        let keys = &self.identity.keys();
         let mut all_intact = true;
         for path in &self.paths {
             if !path.is_dir() {
                 files.push(path.clone());
                 continue;
             }
-            let store = Store::directory(path)?;
+            let store = Store::directory(path)?.with_keys(keys.clone());
             let listing = store.list().await?;
-            all_intact &= verify_segments(&store, keys).await?;
+            all_intact &= verify_history(&store, &self.temp_dir).await?;
             if listing.backups.is_empty() {
                 errln!("{}: no backups found", path.display());
                 all_intact = false;
@@ -72,30 +82,37 @@ impl Verify {
     }
 }
 
-/// Returns whether the changes of a continuous backup are intact.
-async fn verify_segments(store: &Store, keys: &Identities) -> Result<bool, SnapshotError> {
-    let catalog = Catalog::of(store).await?;
-    let mut all_intact = catalog.unreachable().is_none();
-    if !catalog.segments.is_empty() {
+/// Returns whether a directory's newest data can be restored, and whether the pieces of a continuous
+/// backup are intact and fit together.
+async fn verify_history(store: &Store, temp_dir: &Path) -> Result<bool, SnapshotError> {
+    let mut catalog = Catalog::of(store).await?;
+    if catalog.segments.is_empty() {
+        return Ok(catalog.unreachable().inspect(|why| errln!("{why}")).is_none());
+    }
+    let damage = catalog.drop_damaged(store).await?;
+    print_damage(&damage);
+    let failures = failed_joints(store, temp_dir).await?;
+    failures.iter().for_each(|why| errln!("{why}"));
+    if failures.is_empty() {
         warn(&catalog);
     }
-    let segments = catalog.segments.into_keys();
-    let (skipped, readable): (Vec<_>, Vec<_>) =
-        segments.partition(|segment| segment.is_encrypted && keys.is_empty());
-    if !skipped.is_empty() {
-        errln!("{} encrypted segments were not verified; pass --identity FILE", skipped.len());
+    Ok(damage.files.is_empty() && failures.is_empty() && catalog.unreachable().is_none())
+}
+
+async fn failed_joints(store: &Store, temp_dir: &Path) -> Result<Vec<String>, Error> {
+    let unchecked = |why: String| {
+        let dir = temp_dir.display();
+        Ok(vec![format!("the changes cannot be checked in {dir}: {why}; name another --temp-dir")])
+    };
+    let work = match tempfile::Builder::new().prefix(".verify-").tempdir_in(temp_dir) {
+        Ok(work) => work,
+        Err(error) => return unchecked(error.to_string()),
+    };
+    let space = DiskReserve { dir: work.path().to_owned(), percent: 0, bytes: RESERVE_BYTES };
+    match check_joints(store, &space).await {
+        Err(Error::NoSpace(error)) => unchecked(error.to_string()),
+        result => result,
     }
-    for segment in readable {
-        match store.get(&segment.name()).await.and_then(|it| history::verify(&segment, it, keys)) {
-            // One that is missing has just been merged.
-            Err(error) if error.reason() != FailureReason::StoreMissing => {
-                errln!("{error}");
-                all_intact = false;
-            }
-            Ok(()) | Err(_) => {}
-        }
-    }
-    Ok(all_intact)
 }
 
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.
@@ -105,7 +122,7 @@ async fn verify_file(
     temp_dir: &Path,
 ) -> Result<Row, SnapshotError> {
     let (file, size, manifest) = open(path).await?;
-    if let Some(manifest) = manifest.as_ref().filter(|it| !it.recipients.is_empty()) {
+    if let Some(manifest) = manifest.as_ref().filter(|manifest| !manifest.recipients.is_empty()) {
         if keys.is_empty() {
             let read =
                 with_bar("read", async |progress| digest(counted(file, size, progress)).await);
@@ -121,21 +138,22 @@ async fn verify_file(
         keys.check(&manifest.recipients)?;
     }
     let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
-    let (name, mut magic) = (path.display().to_string(), Vec::new());
+    let name = path.display().to_string();
+    let mut magic = Vec::new();
     // A pipe can be read only once.
     if path.is_file() {
-        let read = std::fs::File::open(path).and_then(|it| it.take(2).read_to_end(&mut magic));
+        let read = std::fs::File::open(path).and_then(|file| file.take(2).read_to_end(&mut magic));
         read.map_err(SnapshotError::file(path))?;
     }
-    let is_plain = path.is_file() && PACKED.iter().all(|it| *it != *magic);
+    let is_plain = path.is_file() && PACKED.iter().all(|packed| *packed != *magic);
     let reserve = DiskReserve { dir: temp_dir.to_owned(), percent: 0, bytes: RESERVE_BYTES };
-    let known = manifest.as_ref().map_or(size, |it| it.db_bytes);
+    let known = manifest.as_ref().map_or(size, |manifest| manifest.db_bytes);
     let scratch =
         (!is_plain && reserve.check(known).is_ok()).then(|| tempfile::tempfile_in(temp_dir));
     let mut scratch = scratch.and_then(Result::ok).map(tokio::fs::File::from);
     let verified = with_bar("read", async |progress| -> Result<_, SnapshotError> {
-        let (stored, expected) =
-            (counted(file, size, progress), manifest.clone().map(Expected::from));
+        let stored = counted(file, size, progress);
+        let expected = manifest.clone().map(Expected::from);
         let Some(out) = &mut scratch else {
             return Ok(verify_up_to(limit, stored, keys, &mut tokio::io::sink()).await?);
         };

@@ -10,7 +10,7 @@ use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::pki::Ca;
 use crate::keeper::common::{etcd_bin, wait_for};
 
-struct Recorder(Child);
+pub struct Recorder(Child);
 
 impl Drop for Recorder {
     fn drop(&mut self) {
@@ -19,8 +19,9 @@ impl Drop for Recorder {
     }
 }
 
+/// Runs `snapshot`, checks its exit code and a phrase, and returns all that it has printed.
 #[track_caller]
-pub fn snapshot(args: &[&str], code: i32, phrase: &str) {
+pub fn snapshot(args: &[&str], code: i32, phrase: &str) -> String {
     let output = Command::new(crate::operator_path())
         .arg("snapshot")
         .args(args)
@@ -29,6 +30,7 @@ pub fn snapshot(args: &[&str], code: i32, phrase: &str) {
         .unwrap();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.code() == Some(code) && text.contains(phrase), "{args:?}: {text}");
+    text
 }
 
 pub fn text(path: &Path) -> &str {
@@ -78,7 +80,7 @@ fn a_recorder_that_is_killed_again_and_again_loses_no_revision() {
 }
 
 /// Starts a recorder with etcdctl's variables. The function waits for a phrase in its log.
-fn record(member: &Member, dir: &str, flags: &[&str]) -> (Recorder, impl Fn(&str) + use<>) {
+pub fn record(member: &Member, dir: &str, flags: &[&str]) -> (Recorder, impl Fn(&str) + use<>) {
     let (log, mut command) =
         (member.root.join("recorder.log"), Command::new(crate::operator_path()));
     command.args(["snapshot", "save", "--continuous", dir]).args(flags);

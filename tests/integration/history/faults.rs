@@ -137,11 +137,12 @@ fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
     cluster.members[0].stop();
     fs::remove_dir_all(cluster.members[0].root.join("data")).unwrap();
     cluster.start_all();
-    for count in [10, 100] {
-        writes.make(&cluster.members[0], count);
-        history.record(&cluster).says("ended: etcd does not have the revision");
-    }
-    history.restore(Moment::Latest, &old, &etcd_bin("etcd"));
+    let new = writes.make(&cluster.members[0], 10);
+    let recording = history.record(&cluster);
+    recording.says("recording a new history");
+    recording.says("took the snapshot");
+    history.restore(Moment::Latest, &new, &etcd_bin("etcd"));
+    restores(&history, &old);
 }
 
 #[test]

@@ -9,3 +9,5 @@ mod fold;
 pub mod harness;
 mod page_sizes;
 mod past;
+mod restores;
+mod stored;

@@ -1,4 +1,8 @@
 //! When a copy needs a snapshot, and how much room that gets.
+//!
+//! A *base* is a snapshot that leads to the newest segments. A new one is due if there is none that
+//! can be trusted, if the last one is old, or if much has changed since. The recorder only asks for
+//! it: the owner writes it through a [`SnapshotSpace`], and announces it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,14 +18,17 @@ use crate::history::report::Summary;
 use crate::history::timeline::{LONGEST_PAUSE, reached, runs};
 use crate::manifest::Name;
 use crate::space::{SpaceCheck, SpaceError};
+use crate::store::Backup;
 
 /// The number of snapshots in a window, unless much is written.
 pub const SNAPSHOTS: u32 = 4;
-/// Until a snapshot shows better, a database is expected to shrink to one part in so many.
+/// Until a snapshot shows better, compression is expected to divide the size by this.
 const COMPRESSION: u64 = 4;
 
+/// What a recorder knows of its snapshots.
 #[derive(Default)]
 pub(super) struct Snapshots {
+    /// Whether a snapshot is due, and has room.
     pub(super) is_needed: bool,
     /// Whether no snapshot leads to the newest segments.
     pub(super) lacks_base: bool,
@@ -29,48 +36,87 @@ pub(super) struct Snapshots {
     announced: u64,
     /// The snapshots of the last listing.
     listed: Option<BTreeSet<Name>>,
-    /// When a listing last showed a new one.
+    /// When a listing last showed a new snapshot.
     appeared: Option<Instant>,
-    /// etcd may have been restored by hand after these, so they are no base.
-    unverified: BTreeSet<Name>,
-    /// The next is due after so many more bytes of changes.
+    /// The snapshots after which etcd may have been restored by hand.
+    distrusted: BTreeSet<Name>,
+    /// The bytes of further changes after which a snapshot is due.
     changes_left: u64,
+    /// The current size of etcd's database.
     database: u64,
-    /// The size at which the last attempt ran out of room, and that of the database then.
-    exceeded: Option<(u64, u64)>,
+    /// The size at which the last attempt ran out of room.
+    exceeded: Option<Sample>,
+    /// The number of snapshots that are being written.
     writers: usize,
     /// The bytes of a snapshot that no listing has shown yet.
     written: u64,
 }
 
+/// The size of a snapshot, and that of the database from which it was taken.
+#[derive(Clone, Copy)]
+struct Sample {
+    snapshot: u64,
+    database: u64,
+}
+
+/// How far apart two snapshots may be.
+#[derive(Clone, Copy)]
+struct Spacing {
+    time: Duration,
+    changed_bytes: u64,
+}
+
 /// The room of a snapshot that is being written.
 pub struct SnapshotSpace<'a>(&'a State);
 
+impl Sample {
+    /// The size of a snapshot of another database that compresses equally well.
+    fn scaled_to(self, database: u64) -> u64 {
+        let bytes =
+            u128::from(self.snapshot) * u128::from(database) / u128::from(self.database.max(1));
+        u64::try_from(bytes).unwrap_or(u64::MAX).min(database)
+    }
+}
+
 impl Snapshots {
+    /// The sizes that the budget needs to know.
     pub(super) fn usage(&self, own: &Catalog) -> Usage {
-        let scaled = |(bytes, database): (u64, u64)| {
-            let bytes = u128::from(bytes) * u128::from(self.database) / u128::from(database.max(1));
-            u64::try_from(bytes).unwrap_or(u64::MAX).min(self.database)
-        };
-        let last = own.backups.last().map(|it| (it.manifest.bytes, it.manifest.db_bytes));
-        let expected = last.map_or(self.database / COMPRESSION, scaled);
-        let expected = expected.max(self.exceeded.map_or(0, scaled));
+        let newest = own.backups.last().map(|backup| Sample {
+            snapshot: backup.manifest.bytes,
+            database: backup.manifest.db_bytes,
+        });
+        Usage {
+            stored: own.bytes(),
+            writing: self.written,
+            snapshot: self.expected_size(newest),
+            newest: newest.map_or(0, |sample| sample.snapshot),
+            database: self.database,
+        }
+    }
+
+    /// Estimates the next snapshot from the newest one, and from an attempt that ran out of room.
+    fn expected_size(&self, newest: Option<Sample>) -> u64 {
+        let scaled = |sample: Sample| sample.scaled_to(self.database);
+        let like_newest = newest.map_or(self.database / COMPRESSION, scaled);
+        let expected = like_newest.max(self.exceeded.map_or(0, scaled));
         // The margin also makes each attempt ask for more than the one that failed.
-        let snapshot = expected + expected / 8;
-        let (newest, database) = (last.unwrap_or_default().0, self.database);
-        Usage { stored: own.bytes(), writing: self.written, snapshot, newest, database }
+        expected + expected / 8
     }
 
     pub(super) fn is_writing(&self) -> bool {
         self.writers > 0
     }
 
+    /// Notes a listing. It is complete if no snapshot was being written when it began.
     pub(super) fn listed(&mut self, own: &Catalog, is_complete: bool) {
-        let names = BTreeSet::from_iter(own.backups.iter().map(|it| it.name.clone()));
-        if self.listed.as_ref().is_some_and(|last| !names.is_subset(last)) {
-            (self.appeared, self.exceeded, self.written) = (Some(Instant::now()), None, 0);
+        let names = BTreeSet::from_iter(own.backups.iter().map(|backup| backup.name.clone()));
+        let has_new = self.listed.as_ref().is_some_and(|last| !names.is_subset(last));
+        if has_new {
+            self.appeared = Some(Instant::now());
+            self.exceeded = None;
         }
-        if is_complete && !self.is_writing() {
+        // The written bytes are now in the catalog, or were removed after a failure.
+        if has_new || is_complete && !self.is_writing() {
             self.written = 0;
         }
         self.listed = Some(names);
@@ -83,36 +129,39 @@ impl Snapshots {
         before > 0 && self.changes_left == 0
     }
 
-    /// `changes` is the size of the changes that are worth a snapshot.
-    fn is_due(
-        &mut self,
-        own: &Catalog,
-        tag: &str,
-        interval: Duration,
-        changes: u64,
-        now: Timestamp,
-    ) -> bool {
-        let run = runs(own.segments_of(tag)).pop();
-        let first = run.as_ref().map_or(0, |run| run.whole.after);
-        let bases = Vec::from_iter(own.backups_of(tag).filter(|it| it.manifest.revision >= first));
-        let newest = bases.iter().map(|it| it.manifest.revision).max();
-        self.lacks_base = run.is_some() && newest.is_none();
-        // A snapshot from before the first segment would leave a gap.
-        let Some(newest) = newest else { return self.lacks_base };
-        let later = run.into_iter().flat_map(|run| run.parts).filter(|it| it.last > newest);
-        let changed: u64 = later.filter_map(|it| own.segments.get(it)).sum();
-        self.changes_left = changes.saturating_sub(changed);
-        let mut times =
-            bases.iter().filter(|it| it.manifest.revision == newest).map(|it| reached(it));
-        let is_recent = match self.appeared {
-            Some(appeared) => appeared.elapsed() < interval,
-            // A wrong clock causes at most one snapshot too many, because the next one appears.
-            None => {
-                times.any(|time| time.since(now) <= LONGEST_PAUSE && now.since(time) < interval)
-            }
+    /// Updates `lacks_base` and `changes_left` from the catalog. Returns whether a snapshot is due.
+    fn review(&mut self, own: &Catalog, tag: &str, spacing: Spacing, now: Timestamp) -> bool {
+        let last_run = runs(own.segments_of(tag)).pop();
+        let start = last_run.as_ref().map_or(0, |run| run.whole.after);
+        let bases =
+            Vec::from_iter(own.backups_of(tag).filter(|backup| backup.manifest.revision >= start));
+        // No snapshot is asked for before the first segment, because it would leave a gap.
+        self.lacks_base = last_run.is_some() && bases.is_empty();
+        let Some(newest) = bases.iter().map(|base| base.manifest.revision).max() else {
+            return self.lacks_base;
         };
-        let is_verified = bases.iter().any(|it| !self.unverified.contains(&it.name));
-        !is_recent || !is_verified || changed > 0 && self.changes_left == 0
+
+        let segments = last_run.into_iter().flat_map(|run| run.parts);
+        let since_newest = segments.filter(|segment| segment.last > newest);
+        let changed: u64 = since_newest.filter_map(|segment| own.segments.get(segment)).sum();
+        self.changes_left = spacing.changed_bytes.saturating_sub(changed);
+
+        let has_changed_much = changed > 0 && self.changes_left == 0;
+        let has_trusted = bases.iter().any(|base| !self.distrusted.contains(&base.name));
+        let mut newest_bases = bases.iter().filter(|base| base.manifest.revision == newest);
+        let has_recent = newest_bases.any(|base| self.is_recent(base, spacing.time, now));
+        has_changed_much || !has_trusted || !has_recent
+    }
+
+    /// Whether the newest snapshot is younger than the interval, if possible by the monotonic clock.
+    fn is_recent(&self, newest: &Backup, interval: Duration, now: Timestamp) -> bool {
+        if let Some(appeared) = self.appeared {
+            return appeared.elapsed() < interval;
+        }
+        // A wrong clock causes at most one snapshot too many, because that one is seen to appear.
+        let taken = reached(newest);
+        let is_in_future = taken.since(now) > LONGEST_PAUSE;
+        !is_in_future && now.since(taken) < interval
     }
 }
 
@@ -137,7 +186,8 @@ impl State {
     /// Announces that the store has a new snapshot.
     pub fn snapshot_taken(&self) {
         let snapshots = &mut self.known().snapshots;
-        (snapshots.is_needed, snapshots.announced) = (false, snapshots.announced + 1);
+        snapshots.is_needed = false;
+        snapshots.announced += 1;
         self.due.notify_one();
     }
 
@@ -149,9 +199,9 @@ impl State {
         self.known().snapshots.database = bytes.unsigned_abs();
     }
 
-    /// The recorder has resumed after a segment that it could not compare with etcd's history.
-    pub(in crate::history) fn resumed_unverified(&self, snapshots: BTreeSet<Name>) {
-        self.known().snapshots.unverified = snapshots;
+    /// Makes a snapshot due, unless there is a base besides these.
+    pub(in crate::history) fn distrust(&self, snapshots: BTreeSet<Name>) {
+        self.known().snapshots.distrusted = snapshots;
     }
 
     /// Updates what is reported, unless the catalog is older than the last announced snapshot.
@@ -165,9 +215,10 @@ impl State {
         let room = self.room()?;
         let known = &mut *self.known();
         if known.snapshots.announced == announced {
-            let (interval, changes) = (window / SNAPSHOTS, room.changes_per_snapshot());
+            let spacing =
+                Spacing { time: window / SNAPSHOTS, changed_bytes: room.changes_per_snapshot() };
             known.copy.intact(|own| {
-                let is_due = known.snapshots.is_due(own, tag, interval, changes, now);
+                let is_due = known.snapshots.review(own, tag, spacing, now);
                 known.snapshots.is_needed = is_due && room.fits_snapshot();
                 known.summary = Some(Summary::of_growing(own));
             });
@@ -186,7 +237,8 @@ impl SpaceCheck for SnapshotSpace<'_> {
     fn check_size(&self, bytes: u64) -> Result<(), SpaceError> {
         let known = &mut *self.0.known();
         if let Some(room) = known.room.filter(|room| !room.fits_snapshot_of(bytes)) {
-            known.snapshots.exceeded = Some((bytes, known.snapshots.database));
+            known.snapshots.exceeded =
+                Some(Sample { snapshot: bytes, database: known.snapshots.database });
             return Err(room.refusal());
         }
         known.snapshots.written = bytes;

@@ -1,6 +1,6 @@
 use super::*;
-use crate::history::catalog::Window;
 use crate::history::timeline::tests::segment;
+use crate::history::window::Window;
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -38,7 +38,8 @@ async fn a_steady_recorder_reports_only_its_heartbeat_and_a_stopped_one_reports_
         reports.push(state.report(reports.last().unwrap(), at(second)));
     }
     reports.dedup();
-    let shown = reports.iter().map(|it| (it.windows[0].last_revision, it.message.as_str()));
+    let shown =
+        reports.iter().map(|report| (report.windows[0].last_revision, report.message.as_str()));
     assert_eq!(Vec::from_iter(shown), [(1000, ""), (1300, ""), (1400, "at 1435")]);
 }
 

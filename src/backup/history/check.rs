@@ -1,0 +1,143 @@
+//! Reads a whole store, to find what its names do not show: damaged files, and joints at which two
+//! histories meet.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use jiff::tz::TimeZone;
+
+use super::catalog::{Catalog, Unusable};
+use super::extract::{Extraction, despite_merges};
+use super::fold::FoldError;
+use super::moment::Moment;
+use super::segment::{self, Segment};
+use super::tag::{family_in, family_of, tag_of};
+use super::timeline::runs;
+use crate::error::{Error, FailureReason};
+use crate::space::DiskReserve;
+use crate::store::{Backup, Store};
+use crate::stream::digest;
+
+/// What a read of all files has found.
+#[derive(Debug, Default)]
+pub struct Damage {
+    /// A sentence for each damaged file.
+    pub files: Vec<String>,
+    /// The number of segments that were not read, because the store lacks their key.
+    pub locked: usize,
+}
+
+impl Catalog {
+    /// Reads its files, and leaves out the damaged ones. Its windows are then those that can be had.
+    ///
+    /// # Errors
+    /// When the store fails.
+    pub async fn drop_damaged(&mut self, store: &Store) -> Result<Damage, Error> {
+        let mut damage = Damage::default();
+        for backup in std::mem::take(&mut self.backups) {
+            let Some(why) = damage_in(read_snapshot(store, &backup).await)? else {
+                self.backups.push(backup);
+                continue;
+            };
+            damage.files.push(why.clone());
+            self.unusable.push(Unusable {
+                name: backup.name,
+                manifest: Some(backup.manifest),
+                why,
+            });
+        }
+        let with_key = self.families_with_key(store);
+        for (segment, bytes) in std::mem::take(&mut self.segments) {
+            if segment.is_encrypted && !with_key.contains(family_in(&segment.tag)) {
+                damage.locked += 1;
+            } else if let Some(why) = damage_in(read_segment(store, &segment).await)? {
+                damage.files.push(why);
+                self.damaged_segments.push(segment);
+                continue;
+            }
+            self.segments.insert(segment, bytes);
+        }
+        Ok(damage)
+    }
+
+    fn families_with_key(&self, store: &Store) -> BTreeSet<String> {
+        let readable =
+            self.manifests().filter(|manifest| store.keys.check(&manifest.recipients).is_ok());
+        readable.map(family_of).collect()
+    }
+}
+
+/// Checks that each snapshot and its changes lead to the next snapshot, and that the newest moment can
+/// be restored. Returns a sentence for each failure. Whatever needs another key is left out.
+/// Temporary files are written to the directory of `space`, which nothing else may use.
+///
+/// # Errors
+/// When the store fails, or space runs out.
+pub async fn check_joints(store: &Store, space: &DiskReserve) -> Result<Vec<String>, Error> {
+    let out = &space.dir.join("joints");
+    let mut failures = Vec::new();
+    for backup in &Catalog::of_snapshots(store).await?.backups {
+        if store.keys.check(&backup.manifest.recipients).is_ok() {
+            let checked = despite_merges(|| check_changes_after(backup, store, out, space)).await;
+            failures.extend(damage_in(checked)?);
+        }
+    }
+    let work = Extraction::new(store, out, space)?;
+    let zone = &TimeZone::UTC;
+    match despite_merges(|| work.fold_moment(Moment::Latest, zone)).await {
+        Err(Error::Damaged(why)) => failures.push(format!("{why}. {}", work.advice().await)),
+        // If two clusters have recorded here, the user must name a moment, and nothing is damaged.
+        Ok(_) | Err(Error::Key(_) | Error::Config(_)) => {}
+        Err(error) => return Err(error),
+    }
+    Ok(failures)
+}
+
+/// Follows the changes after a snapshot up to the next snapshot, or as far as they go.
+async fn check_changes_after(
+    snapshot: &Backup,
+    store: &Store,
+    out: &Path,
+    space: &DiskReserve,
+) -> Result<(), Error> {
+    let catalog = Catalog::of(store).await?;
+    let tag = tag_of(&snapshot.manifest);
+    let start = snapshot.manifest.revision;
+    let started =
+        runs(catalog.segments_of(&tag)).into_iter().filter(|run| run.whole.after <= start);
+    let end = started.map(|run| run.whole.last).fold(start, i64::max);
+    let next = catalog.backups_of(&tag).skip_while(|backup| backup.name != snapshot.name).nth(1);
+    let next = next.filter(|next| end > start && next.manifest.revision <= end);
+    let revision = next.map_or(end, |next| next.manifest.revision);
+    let Some(chain) = catalog.chain(snapshot, revision) else { return Ok(()) };
+    let checked = match next {
+        Some(next) => chain.compare_with(next, store, out, space).await,
+        None => async { chain.stage(store, out, space).await?.check().await }.await,
+    };
+    checked.map_err(|error| match error {
+        FoldError::Base(why) => Error::Damaged(format!("{} {why}", snapshot.name.data())),
+        FoldError::Other(error) => error,
+    })
+}
+
+/// Compares a snapshot as it is stored with its manifest, which needs no key.
+async fn read_snapshot(store: &Store, backup: &Backup) -> Result<(), Error> {
+    let (_, sha256) = digest(store.read(&backup.name).await?).await?;
+    if sha256 == backup.manifest.sha256 {
+        return Ok(());
+    }
+    Err(Error::Damaged(format!("{} does not match its manifest", backup.name.data())))
+}
+
+async fn read_segment(store: &Store, segment: &Segment) -> Result<(), Error> {
+    segment::verify(segment, store.get(&segment.name()).await?, &store.keys)
+}
+
+/// Tells damage from a failure of the store. A file that has gone was just merged or pruned.
+fn damage_in(read: Result<(), Error>) -> Result<Option<String>, Error> {
+    match read {
+        Ok(()) | Err(Error::Store { reason: FailureReason::StoreMissing, .. }) => Ok(None),
+        Err(Error::Damaged(why)) => Ok(Some(why)),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,170 @@
+//! The ends of a store's windows, and whether the store has had anything newer.
+//!
+//! A segment without a snapshot, or a manifest without its data, restores nothing. But it shows that
+//! the newest window is not the cluster's last state, and nobody may get that window unasked.
+
+use std::collections::BTreeMap;
+
+use etcd_operator_types::Timestamp;
+
+use super::catalog::Catalog;
+use super::moment::Moment;
+use super::segment::{DIRECTORY, Segment};
+use super::tag::HistoryId;
+use super::window::Window;
+use crate::manifest::ClusterLineage;
+
+/// The last moment of a window.
+#[derive(Clone, Debug)]
+pub struct End {
+    /// The cluster and its lineage.
+    pub cluster: ClusterLineage,
+    /// The number of its history within that lineage.
+    pub history: u32,
+    /// Its revision.
+    pub revision: i64,
+    /// Its time.
+    pub time: Timestamp,
+    /// Whether it needs a key.
+    pub is_encrypted: bool,
+    /// Whether the store shows a later lineage or history, even one that cannot be restored.
+    pub is_abandoned: bool,
+    /// Whether revisions are missing after it. A restore by hand with a bump looks the same.
+    pub precedes_gap: bool,
+    /// Its revision, or its time if a newer history has that revision too.
+    pub moment: Moment,
+    /// Its window.
+    pub window: Window,
+}
+
+/// A sign of how far etcd had come.
+struct Trace {
+    /// It is unknown if the manifest is gone.
+    history: Option<HistoryId>,
+    revision: i64,
+    time: Timestamp,
+    /// Says what is lost, if no window reaches this far.
+    loss: String,
+}
+
+impl Catalog {
+    /// The ends of the windows, newest first.
+    #[must_use]
+    pub fn ends(&self) -> Vec<End> {
+        let windows = self.windows();
+        let Some(newest) = windows.last() else { return Vec::new() };
+        let current = self.history_of(&newest.tag);
+        let beyond = self.traces_beyond(newest);
+        let is_superseded =
+            beyond.iter().any(|trace| trace.history.is_some() && trace.history != current);
+        let mut ends = Vec::<End>::new();
+        for window in windows.into_iter().rev() {
+            let Some(base) = self.backups_of(&window.tag).next() else { continue };
+            let is_shadowed = ends
+                .iter()
+                .any(|newer| newer.window.tag != window.tag && newer.window.has(window.last));
+            let precedes_gap = match ends.last() {
+                Some(next) => next.precedes_gap || next.window.first > window.last,
+                None => !beyond.is_empty(),
+            };
+            ends.push(End {
+                cluster: base.manifest.cluster_lineage(),
+                history: base.manifest.history,
+                revision: window.last,
+                time: window.until,
+                is_encrypted: base.name.is_encrypted,
+                is_abandoned: is_superseded || current != Some(HistoryId::of(&base.manifest)),
+                precedes_gap,
+                moment: if is_shadowed {
+                    Moment::Time(window.until)
+                } else {
+                    Moment::Revision(window.last)
+                },
+                window: window.clone(),
+            });
+        }
+        ends
+    }
+
+    /// Describes the newest data, if it cannot be restored.
+    #[must_use]
+    pub fn unreachable(&self) -> Option<String> {
+        let traces = self.traces_beyond(&self.windows().pop()?);
+        let losses = Vec::from_iter(traces.into_iter().map(|trace| trace.loss)).join("; ");
+        let advice = "if this is a copy, copy it again";
+        (!losses.is_empty())
+            .then(|| format!("the newest data cannot be restored: {losses}; {advice}"))
+    }
+
+    /// What a user who asks for the newest moment might not expect: that it is not of the only cluster
+    /// here, or that it cannot be restored.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        self.other_cluster().into_iter().chain(self.unreachable()).collect()
+    }
+
+    fn other_cluster(&self) -> Option<String> {
+        let mut lineages = self.histories().into_iter().map(|history| history.cluster);
+        let newest = lineages.next_back()?;
+        // A restore by the operator gives a cluster another ID too, and a higher lineage.
+        let other = lineages.rfind(|other| {
+            other.cluster_uid != newest.cluster_uid
+                || other.lineage == newest.lineage && other.cluster_id != newest.cluster_id
+        })?;
+        Some(format!(
+            "there are backups of several etcd clusters here; the newest moment is of {}, and not \
+             of {}",
+            newest.cluster_id, other.cluster_id
+        ))
+    }
+
+    /// The traces that are newer than the end of a window, by the order of the catalog.
+    fn traces_beyond(&self, window: &Window) -> Vec<Trace> {
+        let Some(own) = self.history_of(&window.tag) else { return Vec::new() };
+        let is_recorded = self.recorded().contains(&own.cluster);
+        let is_other_lineage = |other: &ClusterLineage| {
+            other.cluster_uid == own.cluster.cluster_uid && other.lineage != own.cluster.lineage
+        };
+        let is_newer = |trace: &Trace| match &trace.history {
+            Some(other) if is_other_lineage(&other.cluster) => {
+                other.cluster.lineage > own.cluster.lineage
+            }
+            Some(other) if other.cluster == own.cluster && other.number != own.number => {
+                other.number > own.number
+            }
+            Some(other) if *other == own && is_recorded => trace.revision > window.last,
+            Some(_) | None => trace.time >= window.until,
+        };
+        self.traces_of_snapshots().chain(self.traces_of_segments()).filter(is_newer).collect()
+    }
+
+    fn traces_of_snapshots(&self) -> impl Iterator<Item = Trace> {
+        self.unusable.iter().map(|snapshot| Trace {
+            history: snapshot.manifest.as_ref().map(HistoryId::of),
+            revision: snapshot.manifest.as_ref().map_or(0, |manifest| manifest.revision),
+            // The time in a name is rounded down.
+            time: Timestamp::from_seconds(snapshot.name.taken.as_second() + 1),
+            loss: snapshot.why.clone(),
+        })
+    }
+
+    /// One trace for the last segment of each tag.
+    fn traces_of_segments(&self) -> impl Iterator<Item = Trace> {
+        let mut last_of_tag = BTreeMap::<&str, &Segment>::new();
+        for segment in self.segments.keys().chain(&self.damaged_segments) {
+            let last = last_of_tag.entry(&segment.tag).or_insert(segment);
+            if (segment.last, segment.until) > (last.last, last.until) {
+                *last = segment;
+            }
+        }
+        last_of_tag.into_values().map(|Segment { tag, last, until, .. }| Trace {
+            history: self.history_of(tag),
+            revision: *last,
+            time: *until,
+            loss: format!(
+                "{DIRECTORY}/{tag}-* was recorded up to revision {last}, but a snapshot or a segment \
+                 that leads there is missing or damaged"
+            ),
+        })
+    }
+}

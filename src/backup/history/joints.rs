@@ -1,0 +1,128 @@
+//! Checks that a snapshot and the segments that are read after it are of one history.
+//!
+//! The last revisions of each piece are remembered, and compared with every later piece that has
+//! them too, as entries or in its header.
+
+use std::collections::{BTreeMap, HashMap};
+use std::hash::{BuildHasher as _, RandomState};
+
+use etcd_operator_etcd::client::Event;
+use etcd_operator_etcd::overlap::{Overlap, Relation};
+
+use super::segment::{Entry, Reader, Segment};
+use super::tail::{Detail, TAIL_LENGTH, digest, key_and_version};
+use crate::error::Error;
+
+/// What the pieces that were read so far have in common.
+#[derive(Default)]
+pub(super) struct Joints {
+    digests: BTreeMap<i64, u32>,
+    overlap: Overlap,
+    /// The highest revision of a segment.
+    reached: i64,
+    /// The last version of each key, by the key's hash, in the segments whose headers have no tail.
+    versions: HashMap<u64, i64>,
+    hasher: RandomState,
+}
+
+impl Joints {
+    /// Notes all events that a piece has at a revision.
+    pub(super) fn note(&mut self, revision: i64, events: &[Event]) {
+        self.note_digest(revision, digest(events, Detail::Content));
+    }
+
+    fn note_digest(&mut self, revision: i64, digest: u32) {
+        if let Some(earlier) = self.digests.insert(revision, digest) {
+            self.overlap.compare(revision, &earlier, &digest);
+        }
+    }
+
+    /// Notes one record that a snapshot has of an entry's revision. A compaction may have removed
+    /// the others.
+    pub(super) fn note_record(&mut self, entry: &Entry, record: &[u8]) {
+        let is_in_entry = entry.events.iter().any(|event| event.record == record);
+        self.overlap.compare(entry.revision, &true, &is_in_entry);
+    }
+
+    /// Visits the revisions of a decrypted segment, and returns how it relates to the earlier pieces.
+    pub(super) fn read<E: From<Error>>(
+        &mut self,
+        segment: &Segment,
+        plain: &[u8],
+        mut visit: impl FnMut(&mut Self, Entry) -> Result<(), E>,
+    ) -> Result<Relation, E> {
+        let reader = Reader::open(segment, plain)?;
+        self.digests = self.digests.split_off(&(segment.after - TAIL_LENGTH));
+        for (revision, digest) in reader.follows.revisions() {
+            self.note_digest(revision, digest);
+        }
+        let has_tail = !reader.follows.digests.is_empty();
+        if has_tail || segment.after > self.reached {
+            self.versions.clear();
+        }
+        reader.visit(|entry| {
+            let is_near_end = entry.revision > segment.last - TAIL_LENGTH;
+            if is_near_end || self.digests.contains_key(&entry.revision) {
+                self.note(entry.revision, &entry.events);
+            }
+            if !has_tail && entry.revision > self.reached {
+                self.note_versions(&entry);
+            }
+            visit(self, entry)
+        })?;
+        self.reached = self.reached.max(segment.last);
+        Ok(self.overlap.relation(segment.after))
+    }
+
+    /// Releases up to 0.4.0 stored no tails. But each write implies its key's previous version, and
+    /// that must be the one which the earlier segments have.
+    fn note_versions(&mut self, entry: &Entry) {
+        for event in &entry.events {
+            let (key, version) = key_and_version(event);
+            let previous = self.versions.insert(self.hasher.hash_one(key), version);
+            if let Some(previous) = previous.filter(|_| version > 0) {
+                self.overlap.compare(entry.revision, &previous, &(version - 1));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::history::segment::Encoder;
+    use crate::history::tail::Tail;
+    use crate::history::timeline::tests::segment;
+
+    fn put(version: u8) -> Vec<Event> {
+        vec![Event { is_deletion: false, record: vec![0x0a, 1, b'k', 0x20, version] }]
+    }
+
+    /// Reads a segment in which revision 8 writes version 3, and then one with revision 9.
+    fn relation(follows: &Tail, version: u8) -> Relation {
+        let mut joints = Joints::default();
+        let mut read = |revision, follows, events| {
+            let name = segment("a", [revision - 1, revision, 0, 0]);
+            let mut encoder = Encoder::new(&name, follows, None).unwrap();
+            encoder.add(&Entry { revision, time: 0, events, leases: Vec::new() }).unwrap();
+            joints.read::<Error>(&name, &encoder.finish().unwrap(), |_, _| Ok(())).unwrap()
+        };
+        let none = Tail::default();
+        read(8, &none, put(3));
+        read(9, follows, put(version))
+    }
+
+    #[test]
+    fn a_segment_continues_only_what_its_header_names() {
+        let after =
+            |version| Tail { last: 8, digests: vec![digest(&put(version), Detail::Content)] };
+        assert_eq!(relation(&after(3), 4), Relation::Continues);
+        assert_eq!(relation(&after(2), 4), Relation::Diverged { revision: 8 });
+    }
+
+    #[test]
+    fn without_a_tail_the_versions_of_the_keys_show_another_history() {
+        assert_eq!(relation(&Tail::default(), 4), Relation::Continues);
+        assert_eq!(relation(&Tail::default(), 2), Relation::Diverged { revision: 9 });
+    }
+}

@@ -1,0 +1,242 @@
+//! Finds the window of a moment in a catalog, and the chains that lead to it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::time::Duration;
+
+use etcd_operator_types::Timestamp;
+use jiff::tz::TimeZone;
+
+use super::catalog::Catalog;
+use super::chain::{Chain, Cut, Witness};
+use super::ends::End;
+use super::moment::Moment;
+use super::recorder::RECORDING_DELAY;
+use super::segment::{DIRECTORY, Segment};
+use super::tag::{HistoryId, history_in, tag_of};
+use super::timeline::{LONGEST_PAUSE, reached, timed_runs};
+use super::window::{Window, find};
+use crate::error::Error;
+use crate::manifest::Manifest;
+use crate::store::{Backup, Store};
+
+/// A recorder whose last segment is so much older than another's has stopped.
+const OUTLASTED: Duration = Duration::from_secs(900);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Catalog {
+    /// The newest window with this moment.
+    ///
+    /// # Errors
+    /// When there is none, two clusters have one, the clock showed that time twice, or the newest
+    /// moment is wanted and lost. The text names what to ask for instead.
+    pub fn window_of(&self, moment: Moment, zone: &TimeZone) -> Result<Window, Error> {
+        let all = self.windows();
+        let window = find(&all, moment, zone)?;
+        if moment == Moment::Latest
+            && let Some(why) = self.unreachable()
+        {
+            let last = window.last;
+            return Err(Error::Config(format!(
+                "{why}. For the last moment before, set spec.to or pass --to {last}"
+            )));
+        }
+        for other in all.iter().filter(|other| other.distance(moment) == 0) {
+            let common_time = other.until.min(window.until).since(other.from.max(window.from));
+            if common_time > LONGEST_PAUSE {
+                self.check_unambiguous(moment, &window, other, zone)?;
+            }
+        }
+        Ok(window)
+    }
+
+    /// Fails if a moment may as well mean another window, which has the same times as the chosen one.
+    fn check_unambiguous(
+        &self,
+        moment: Moment,
+        chosen: &Window,
+        other: &Window,
+        zone: &TimeZone,
+    ) -> Result<(), Error> {
+        let cluster = |window: &Window| {
+            self.history_of(&window.tag)
+                .map(|history| history.cluster.cluster_id)
+                .unwrap_or_default()
+        };
+        if cluster(other) == cluster(chosen) {
+            let precedes = history_in(&other.tag) < history_in(&chosen.tag)
+                || other.last <= chosen.first && other.first < chosen.last;
+            if precedes && matches!(moment, Moment::Time(_)) {
+                return Err(Error::Config(format!(
+                    "the recorder's clock was set back, and showed that time twice: in {}, and in \
+                     {}; name a revision instead",
+                    other.describe(zone),
+                    chosen.describe(zone)
+                )));
+            }
+            return Ok(());
+        }
+        // A cluster that was restored from this store onto other machines records into it too.
+        // After a restore in place, a clock that was set back looks the same until it catches up.
+        if moment == Moment::Latest && chosen.until.since(other.until) > OUTLASTED {
+            return Ok(());
+        }
+        let named = |window: &Window| format!("{} ({DIRECTORY}/{}-*)", cluster(window), window.tag);
+        Err(Error::Config(format!(
+            "the etcd clusters {} and {} have both recorded here at that time, or the clock was set \
+             back after a restore. Name a revision, such as {} for the end of the first; if both \
+             have it, remove the files of the wrong one from a copy",
+            named(chosen),
+            named(other),
+            chosen.last
+        )))
+    }
+
+    /// The chains that lead to a moment, the shortest first.
+    ///
+    /// # Errors
+    /// As for [`Self::window_of`].
+    pub fn chains(&self, moment: Moment, zone: &TimeZone) -> Result<Vec<Chain>, Error> {
+        Ok(self.chains_in(&self.window_of(moment, zone)?, moment))
+    }
+
+    /// Like [`Self::chains`], within one window.
+    pub(super) fn chains_in(&self, window: &Window, moment: Moment) -> Vec<Chain> {
+        match moment {
+            Moment::Latest => self.chains_to_revision(&window.tag, window.last),
+            Moment::Revision(revision) => self.chains_to_revision(&window.tag, revision),
+            Moment::Time(time) => self.chains_to_time(window, time),
+        }
+    }
+
+    /// The chains to the end of one window, whichever history has that revision too.
+    pub(super) fn chains_to_end(&self, end: &End) -> Vec<Chain> {
+        self.chains_to_revision(&end.window.tag, end.revision)
+    }
+
+    fn chains_to_revision(&self, tag: &str, revision: i64) -> Vec<Chain> {
+        let chains =
+            self.backups_of(tag).rev().filter_map(|snapshot| self.chain(snapshot, revision));
+        chains
+            .map(|chain| Chain { witness: self.witness_of(&chain).map(Box::new), ..chain })
+            .collect()
+    }
+
+    fn chains_to_time(&self, window: &Window, time: Timestamp) -> Vec<Chain> {
+        let (least, open) = self.known_at(window, time);
+        let most = open.iter().map(|segment| segment.last).fold(least, i64::max).min(window.last);
+        let mut chains = self.chains_to_revision(&window.tag, most);
+        chains.retain(|chain| chain.snapshot.manifest.revision <= least);
+        for chain in &mut chains {
+            // Another recorder may have received a revision earlier.
+            let others = open.iter().copied().filter(|segment| !chain.segments.contains(segment));
+            chain.segments.extend(Vec::from_iter(others.cloned()));
+            chain.cut = Some(Cut { time, least });
+        }
+        chains
+    }
+
+    /// The chain from the previous snapshot to this one, unless there is a gap.
+    #[must_use]
+    pub fn chain_to(&self, later: &Manifest) -> Option<Chain> {
+        let tag = tag_of(later);
+        let previous =
+            self.backups_of(&tag).rfind(|backup| backup.manifest.revision < later.revision)?;
+        self.chain(previous, later.revision)
+    }
+
+    /// The chain from a snapshot to a revision, unless there is a gap.
+    pub(super) fn chain(&self, snapshot: &Backup, revision: i64) -> Option<Chain> {
+        let first = Some(snapshot.manifest.revision).filter(|first| *first <= revision)?;
+        let segments = self.cover(&tag_of(&snapshot.manifest), first, revision)?;
+        Some(Chain::new(snapshot, &segments, revision))
+    }
+
+    /// The window's next snapshot after a revision, which has that revision unless it was compacted.
+    pub(super) fn chain_back(&self, window: &Window, revision: i64) -> Option<Chain> {
+        let next =
+            self.backups_of(&window.tag).find(|backup| backup.manifest.revision > revision)?;
+        window.has(next.manifest.revision).then(|| Chain::new(next, &[], revision))
+    }
+
+    /// The last snapshot that was taken after a window's end and yet has an earlier revision, with the
+    /// segment that has this revision. Either etcd has gone back, or a clock.
+    pub(super) fn chain_of_late_snapshot(&self, window: &Window) -> Option<Chain> {
+        let history = self.history_of(&window.tag)?;
+        let late = self.backups.iter().filter(|backup| {
+            HistoryId::of(&backup.manifest) == history
+                && backup.manifest.revision < window.last
+                && reached(backup) > window.until
+        });
+        let snapshot = late.max_by_key(|backup| &backup.name)?;
+        let revision = snapshot.manifest.revision;
+        Some(Chain::new(snapshot, &self.cover(&window.tag, revision - 1, revision)?, revision))
+    }
+
+    /// The first snapshot after the last point at which a recorder has resumed within a chain.
+    fn witness_of(&self, chain: &Chain) -> Option<Witness> {
+        let base = &chain.snapshot;
+        let tag = tag_of(&base.manifest);
+        let resumptions = self.resumptions(&tag, base.manifest.revision..chain.revision);
+        let joint = resumptions.last()?.after;
+        let mut later = self.backups_of(&tag).skip_while(|backup| backup.name != base.name).skip(1);
+        let snapshot = later.find(|backup| backup.manifest.revision >= joint)?.clone();
+        Some(Witness {
+            chain: self.chain(base, snapshot.manifest.revision)?,
+            snapshot,
+            resumptions,
+        })
+    }
+
+    /// The first segments of the watches that have continued a recording after one of these revisions.
+    /// Within one watch, each segment starts at the very time at which the previous one ends.
+    pub(super) fn resumptions(&self, tag: &str, revisions: Range<i64>) -> Vec<Segment> {
+        let mut ends = BTreeSet::new();
+        let mut found = Vec::new();
+        let started = self.segments_of(tag).take_while(|segment| segment.after < revisions.end);
+        for segment in started.filter(|segment| segment.last >= revisions.start) {
+            let is_new_watch = !ends.is_empty() && !ends.contains(&(segment.after, segment.from));
+            if is_new_watch && revisions.contains(&segment.after) {
+                found.push(segment.clone());
+            }
+            ends.insert((segment.last, segment.until));
+        }
+        found
+    }
+
+    /// A revision that had been reached by this time, and the segments that were open then.
+    fn known_at(&self, window: &Window, time: Timestamp) -> (i64, Vec<&Segment>) {
+        let overlaps =
+            |segment: &&Segment| segment.last >= window.first && segment.after <= window.last;
+        // The segments of another timed run may have the same times, by another clock.
+        let runs = timed_runs(self.segments_of(&window.tag)).into_iter();
+        let own =
+            runs.filter(|run| (run.whole.last, run.whole.until) == (window.last, window.until));
+        let started =
+            own.flat_map(|run| run.parts).filter(overlaps).filter(|segment| segment.from <= time);
+        let (closed, open): (Vec<_>, Vec<_>) = started.partition(|segment| segment.until <= time);
+        (
+            closed.iter().map(|segment| segment.last).fold(window.first, i64::max).min(window.last),
+            open,
+        )
+    }
+}
+
+/// Waits until the store has a moment, which may be only seconds old.
+///
+/// # Errors
+/// When no window has it, once a recorder on a busy machine would have stored it.
+pub async fn until_recorded(store: &Store, moment: Moment, zone: &TimeZone) -> Result<(), Error> {
+    let started = tokio::time::Instant::now();
+    loop {
+        let catalog = Catalog::of(store).await?;
+        let windows = catalog.windows();
+        // If the clock was set back, an older window may have the same time.
+        let has_arrived = windows.last().is_some_and(|newest| newest.distance(moment) <= 0);
+        let awaits_snapshot = moment == Moment::Latest && catalog.unreachable().is_some();
+        if has_arrived && !awaits_snapshot || started.elapsed() >= 2 * RECORDING_DELAY {
+            return find(&windows, moment, zone).map(drop);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,94 @@
+//! Finds where the newest history of a lineage ends in a store, for a writer that wants to add to it.
+//!
+//! Only the manifests and the names of the last segments are read, because a bucket may be huge.
+
+use std::collections::BTreeSet;
+
+use etcd_operator_types::ClusterId;
+
+use super::catalog::Catalog;
+use super::listing::{offset, visit_from};
+use super::segment::Segment;
+use super::tag::{family, family_of, history_in, tag, tag_of};
+use crate::error::Error;
+use crate::store::{Backup, Store};
+use crate::take::Request;
+
+/// What a store has of the newest history of a lineage.
+pub(crate) struct NewestHistory {
+    pub(crate) number: u32,
+    /// Its highest revision under any tag, or 0.
+    pub(crate) revision: i64,
+    /// The last segment of each of its tags.
+    last_segments: Vec<Segment>,
+    snapshots: Vec<Backup>,
+}
+
+impl NewestHistory {
+    /// `least` is the number of a history that the caller knows to have begun.
+    pub(crate) async fn find(
+        store: &Store,
+        request: &Request,
+        cluster_id: ClusterId,
+        least: u32,
+    ) -> Result<Self, Error> {
+        let cluster = request.cluster_lineage(cluster_id);
+        let mut catalog = Catalog::of_snapshots(store).await?;
+        catalog.retain_snapshots(|manifest| manifest.cluster_lineage() == cluster);
+        let mut number = catalog.manifests().map(|manifest| manifest.history).fold(least, u32::max);
+
+        let mut families = BTreeSet::from_iter(catalog.manifests().map(family_of));
+        families.insert(family(&request.backup, &cluster, &request.recipients));
+        let mut last_segments = Vec::new();
+        for family in families {
+            if let Some(last) = last_segment(store, &catalog, &tag(&family, number)).await? {
+                number = number.max(history_in(&last.tag));
+                last_segments.push(last);
+            }
+        }
+
+        last_segments.retain(|segment| history_in(&segment.tag) == number);
+        catalog.retain_snapshots(|manifest| manifest.history == number);
+        let of_snapshots = catalog.manifests().map(|manifest| manifest.revision);
+        let of_segments = last_segments.iter().map(|segment| segment.last);
+        let revision = of_snapshots.chain(of_segments).max().unwrap_or(0);
+        Ok(Self { number, revision, last_segments, snapshots: catalog.backups })
+    }
+
+    /// Whether the lineage has a continuous backup here. Other backups need no histories.
+    pub(crate) fn is_recorded(&self) -> bool {
+        self.number > 0 || !self.last_segments.is_empty()
+    }
+
+    pub(super) fn last_segment_of(&self, tag: &str) -> Option<&Segment> {
+        self.last_segments.iter().find(|segment| segment.tag == tag)
+    }
+
+    pub(super) fn snapshots_of(&self, tag: &str) -> Vec<&Backup> {
+        self.snapshots.iter().filter(|backup| tag_of(&backup.manifest) == tag).collect()
+    }
+}
+
+/// The last segment of this tag, or of a later history of its family.
+async fn last_segment(
+    store: &Store,
+    catalog: &Catalog,
+    tag: &str,
+) -> Result<Option<Segment>, Error> {
+    let mut revisions =
+        Vec::from_iter(catalog.backups_of(tag).map(|backup| backup.manifest.revision));
+    revisions.sort_unstable();
+    // The newest snapshot is often ahead of the segments, and the one before it seldom.
+    let shortcut = revisions.into_iter().nth_back(1);
+    // Of those that end at one revision, the longest has the most to compare.
+    let rank = |segment: &Segment| (history_in(&segment.tag), segment.last, -segment.after);
+    let mut last = None;
+    for after in shortcut.into_iter().chain([0]) {
+        let keep_last = |segment| last = last.take().into_iter().chain([segment]).max_by_key(rank);
+        visit_from(store, tag, &offset(tag, after), keep_last).await?;
+        if last.is_some() {
+            break;
+        }
+    }
+    Ok(last)
+}

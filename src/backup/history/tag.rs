@@ -1,0 +1,56 @@
+//! Tags, which tell by their names alone which segments may continue a snapshot.
+//!
+//! A tag starts with its *family*: a digest of the EtcdBackup's name, the cluster's lineage and the
+//! recipients. The number of the history follows, unless that is 0.
+
+use etcd_operator_etcd::snapshot::hex;
+use sha2::{Digest as _, Sha256};
+
+use crate::manifest::{ClusterLineage, Manifest};
+
+const FAMILY_DIGITS: usize = 16;
+
+/// Identifies a history, in which each revision number stands for one write.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct HistoryId {
+    pub(super) cluster: ClusterLineage,
+    /// See [`Manifest::history`].
+    pub(super) number: u32,
+}
+
+impl HistoryId {
+    pub(super) fn of(snapshot: &Manifest) -> Self {
+        Self { cluster: snapshot.cluster_lineage(), number: snapshot.history }
+    }
+}
+
+/// Other recipients make another family, so that a snapshot's key also opens its segments.
+pub(super) fn family(backup: &str, cluster: &ClusterLineage, recipients: &[String]) -> String {
+    let ClusterLineage { cluster_uid, cluster_id, lineage } = cluster;
+    let keys = recipients.concat();
+    let digest = Sha256::digest(format!("{backup}/{cluster_uid}/{cluster_id}/{lineage}{keys}"));
+    hex(digest.get(..FAMILY_DIGITS / 2).unwrap_or_default())
+}
+
+pub(super) fn family_of(snapshot: &Manifest) -> String {
+    family(&snapshot.backup, &snapshot.cluster_lineage(), &snapshot.recipients)
+}
+
+/// The tags of a family sort in the order of their histories.
+pub(super) fn tag(family: &str, history: u32) -> String {
+    if history == 0 { family.to_owned() } else { format!("{family}{history:08x}") }
+}
+
+/// The tag of the segments that continue a snapshot.
+pub(super) fn tag_of(snapshot: &Manifest) -> String {
+    tag(&family_of(snapshot), snapshot.history)
+}
+
+pub(super) fn family_in(tag: &str) -> &str {
+    tag.get(..FAMILY_DIGITS).unwrap_or(tag)
+}
+
+pub(super) fn history_in(tag: &str) -> u32 {
+    let digits = tag.get(FAMILY_DIGITS..).unwrap_or_default();
+    u32::from_str_radix(digits, 16).unwrap_or(0)
+}

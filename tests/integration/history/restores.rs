@@ -1,0 +1,273 @@
+//! After a restore by hand, etcd has its old ID and uses its old revision numbers again. The commands
+//! keep the two histories apart, and never return the abandoned one unasked.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use super::commands::{Recorder, record, snapshot, text};
+use super::harness::{History, State, assert_serves};
+use super::stored::{KEY, keys};
+use crate::doctor::harness::{Cluster, Member};
+use crate::keeper::common::{etcd_bin, wait_for};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Storage {
+    Plain,
+    Encrypted,
+}
+
+/// An etcd, a snapshot of its revision 6, and a recording from there on.
+struct Scene {
+    recorder: Option<Recorder>,
+    cluster: Cluster,
+    history: History,
+    storage: Storage,
+}
+
+impl Scene {
+    fn start(storage: Storage) -> Self {
+        let mut scene = Self {
+            recorder: None,
+            cluster: Cluster::start(1, &[]),
+            history: History::new(),
+            storage,
+        };
+        scene.put("common", 5, "value");
+        snapshot(&["save", text(&scene.member().root), "--endpoint", &scene.member().url], 0, "");
+        snapshot(&["get", text(&scene.member().root), text(&scene.saved())], 0, "");
+        scene.record_until("took the snapshot");
+        scene
+    }
+
+    /// The recording ends at revision 26, whose state is returned, and etcd is back at revision 6.
+    fn restored(storage: Storage) -> (Self, State) {
+        let mut scene = Self::start(storage);
+        let old = scene.put("old", 20, "value");
+        scene.stop_recorder();
+        scene.restore_by_hand(&[]);
+        (scene, old)
+    }
+
+    fn member(&self) -> &Member {
+        &self.cluster.members[0]
+    }
+
+    fn dir(&self) -> &str {
+        text(self.history.path())
+    }
+
+    fn saved(&self) -> PathBuf {
+        self.member().root.join("saved.db")
+    }
+
+    fn put(&self, prefix: &str, count: usize, value: &str) -> State {
+        self.member().call(async |etcd| {
+            for number in 0..count {
+                etcd.put(format!("{prefix}/{number}"), value, None).await.unwrap();
+            }
+        });
+        State::of(self.member(), 0)
+    }
+
+    fn record_until(&mut self, phrase: &str) {
+        let recipient = keys().recipients().concat();
+        let flags = if self.storage == Storage::Encrypted { &["-r", &recipient][..] } else { &[] };
+        let (recorder, says) = record(self.member(), self.dir(), flags);
+        says(phrase);
+        self.recorder = Some(recorder);
+    }
+
+    fn until_recorded(&self) {
+        let revision = State::of(self.member(), 0).revision;
+        let log = || fs::read_to_string(self.member().root.join("recorder.log")).unwrap();
+        let newest = || self.history.catalog().windows().pop();
+        wait_for("the recorder", log, || newest().filter(|window| window.last == revision));
+    }
+
+    fn stop_recorder(&mut self) {
+        self.until_recorded();
+        self.recorder = None;
+    }
+
+    fn restore_by_hand(&mut self, flags: &[&str]) {
+        self.cluster.members[0].stop();
+        let Member { root, peer, .. } = self.member();
+        fs::remove_dir_all(root.join("data")).unwrap();
+        let mut etcdutl = Command::new(etcd_bin("etcdutl"));
+        etcdutl.args(["snapshot", "restore", text(&self.saved()), "--name=m0"]).args(flags);
+        etcdutl.args([
+            &format!("--initial-cluster=m0={peer}"),
+            "--initial-advertise-peer-urls",
+            peer,
+        ]);
+        let output = etcdutl.arg("--data-dir").arg(root.join("data")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        self.cluster.start_all();
+    }
+
+    /// Returns what `snapshot get` has printed.
+    #[track_caller]
+    fn gets(&self, flags: &[&str], expected: &State) -> String {
+        let out = tempfile::tempdir().unwrap();
+        let file = out.path().join("out.db");
+        let said = snapshot(&[&["get", self.dir(), text(&file), "-i", KEY], flags].concat(), 0, "");
+        assert_serves(&file, expected, &etcd_bin("etcd"));
+        said
+    }
+
+    /// `verify` fails, `get` refuses, and the moment that it names has this state.
+    #[track_caller]
+    fn refuses_and_offers(&self, expected: &State) {
+        snapshot(&["verify", self.dir(), "-i", KEY], 1, "");
+        let file = self.member().root.join("refused.db");
+        let refusal = snapshot(&["get", self.dir(), text(&file), "-i", KEY], 1, "--to ");
+        assert!(!file.exists());
+        self.gets(&["--to", refusal.split_whitespace().last().unwrap()], expected);
+    }
+}
+
+/// `FIXTURE=DIR` also copies the two stores there.
+#[test]
+#[ignore = "needs etcd"]
+fn a_recorder_that_was_away_during_a_restore_begins_a_second_history() {
+    for (storage, name) in [(Storage::Encrypted, "encrypted"), (Storage::Plain, "continuous")] {
+        let (mut scene, old) = Scene::restored(storage);
+        scene.put("new", 40, "value");
+        scene.record_until("took the snapshot");
+        let new = scene.put("later", 2, "value");
+        scene.stop_recorder();
+
+        let out = scene.member().root.join("mixed.db");
+        snapshot(&["get", scene.dir(), text(&out), "-i", KEY, "--to", "36"], 1, "in a gap");
+        snapshot(&["list", scene.dir()], 0, "(revisions 6 to 26), of an abandoned history");
+        snapshot(&["verify", scene.dir(), "-i", KEY], 0, "");
+        assert!(!scene.gets(&[], &new).contains("abandoned"));
+        assert!(scene.gets(&["--to", "26"], &old).contains("is of an abandoned history"));
+        if let Ok(dir) = std::env::var("FIXTURE") {
+            Command::new("cp")
+                .args(["-rT", scene.dir(), &format!("{dir}/{name}")])
+                .status()
+                .unwrap();
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_running_recorder_follows_restores_with_and_without_a_bump() {
+    let mut scene = Scene::start(Storage::Plain);
+    let old = scene.put("old", 20, "value");
+    scene.until_recorded();
+    for flags in [&["--bump-revision=1000", "--mark-compacted"][..], &[]] {
+        scene.restore_by_hand(flags);
+        let new = scene.put("new", 3, "value");
+        scene.until_recorded();
+        scene.gets(&[], &new);
+        scene.gets(&["--to", &new.revision.to_string()], &new);
+        assert!(scene.gets(&["--to", "26"], &old).contains("abandoned"));
+    }
+    snapshot(&["verify", scene.dir()], 0, "");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_same_deletion_at_the_same_revision_does_not_join_two_histories() {
+    for compacted in ["6", "10"] {
+        let mut scene = Scene::start(Storage::Plain);
+        scene.put("old", 3, "value");
+        scene.member().etcdctl(&["del", "common/0"]);
+        scene.stop_recorder();
+        scene.restore_by_hand(&[]);
+        scene.put("new", 3, "value");
+        scene.member().etcdctl(&["del", "common/0"]);
+        scene.member().etcdctl(&["compact", "--physical", compacted]);
+        scene.record_until("recording a new history");
+        let new = scene.put("later", 1, "value");
+        scene.stop_recorder();
+        scene.gets(&[], &new);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_recording_without_any_change_is_continued_only_by_its_own_history() {
+    let mut scene = Scene::start(Storage::Encrypted);
+    scene.stop_recorder();
+    scene.record_until("took the snapshot");
+    scene.stop_recorder();
+    assert!(scene.history.catalog().ends().iter().all(|end| end.history == 0));
+
+    scene.cluster.members[0].stop();
+    fs::remove_dir_all(scene.member().root.join("data")).unwrap();
+    scene.cluster.start_all();
+    scene.put("other", 5, "value");
+    scene.record_until("recording a new history");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn readers_notice_the_other_values_that_an_encrypted_recorder_cannot_compare() {
+    let (mut scene, old) = Scene::restored(Storage::Encrypted);
+    scene.put("old", 20, "another value");
+    let between = scene.put("new", 5, "value");
+    let new = scene.put("later", 5, "value");
+    scene.record_until("took the snapshot");
+    scene.stop_recorder();
+    scene.gets(&["--to", "31"], &between);
+    scene.gets(&["--to", "26"], &old);
+    scene.gets(&[], &new);
+    snapshot(&["verify", scene.dir(), "-i", KEY], 1, "two histories");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_single_snapshot_after_a_restore_is_newer_than_the_recording() {
+    let (scene, _) = Scene::restored(Storage::Plain);
+    let new = scene.put("new", 3, "value");
+    snapshot(&["save", scene.dir(), "--endpoint", &scene.member().url], 0, "");
+    scene.gets(&[], &new);
+    snapshot(&["verify", scene.dir()], 0, "");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_loss_of_the_only_snapshot_since_a_restore_is_never_passed_over() {
+    // With another token the cluster gets another ID, as in a restore by the operator.
+    for flags in [&["--initial-cluster-token=other"][..], &[]] {
+        let (mut scene, old) = Scene::restored(Storage::Plain);
+        scene.restore_by_hand(flags);
+        let base = scene.put("new", 1, "value");
+        scene.record_until("took the snapshot");
+        scene.put("later", 30, "value");
+        scene.stop_recorder();
+
+        let mut catalog = scene.history.catalog();
+        let name = catalog.backups.pop().unwrap().name;
+        let path = |name: String| scene.history.path().join(name);
+        let data = path(name.data());
+        let manifest = path(name.manifest());
+        for files in [&[&data, &manifest][..], &[&data], &[&manifest]] {
+            let contents = Vec::from_iter(files.iter().map(|file| fs::read(file).unwrap()));
+            files.iter().for_each(|file| fs::remove_file(file).unwrap());
+            scene.refuses_and_offers(&old);
+            files
+                .iter()
+                .zip(contents)
+                .for_each(|(file, content)| fs::write(file, content).unwrap());
+        }
+
+        let mut segments = catalog.segments.keys();
+        let tag = catalog.segments.keys().find(|segment| segment.last == 37).unwrap().tag.clone();
+        let changes =
+            path(segments.find(|segment| segment.tag == tag && segment.last > 7).unwrap().name());
+        for (file, left) in [(&changes, &base), (&data, &old), (&manifest, &old)] {
+            let content = fs::read(file).unwrap();
+            fs::write(file, vec![0; content.len()]).unwrap();
+            scene.refuses_and_offers(left);
+            assert!(!snapshot(&["list", scene.dir()], 0, "").contains("to 37)"));
+            fs::write(file, content).unwrap();
+        }
+        snapshot(&["verify", scene.dir()], 0, "");
+    }
+}
