@@ -1,16 +1,20 @@
-//! The small buckets, each from the newest root page in which it can be read.
+//! Reads the small buckets: members, users, alarms and the like.
+//!
+//! Unlike records, their entries change, so pages of different ages must not be mixed. Each bucket is
+//! taken whole from the newest root page under which it is intact. For example, the users may come
+//! from the last commit, and the roles, whose page that commit has lost, from the one before.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 
-use etcd_operator_etcd::db::page::{self, Bucket, Page};
+use etcd_operator_etcd::client::Member;
+use etcd_operator_etcd::db::is_valid_entry;
+use etcd_operator_etcd::db::page::{Bucket, Element, Page};
 
-use crate::error::Error;
-use crate::log::Log;
-use crate::record::Name;
-use crate::scan::Pages;
+use crate::record::{Files, Name, Suffix};
+use crate::scan::{Pages, Root};
 
 /// The names and the values of a bucket.
 pub(crate) type Content = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -26,19 +30,38 @@ const NAMES: [&[u8]; 8] = [
     b"members_removed",
     b"meta",
 ];
-/// Older root pages than so many are not tried.
-const MOST_ROOTS: usize = 64;
-/// The most bytes that are read for one bucket.
-const LARGEST: u64 = 64 << 20;
+/// The entries of the bucket `meta` that name the last compaction.
+const COMPACTIONS: [&[u8]; 2] = [b"scheduledCompactRev", b"finishedCompactRev"];
+/// The number of root pages that are tried.
+const MAX_ROOTS: usize = 64;
+/// The limits for one bucket, which end the cycles among stale pages.
+const MAX_BYTES: u64 = 64 << 20;
+const MAX_DEPTH: u8 = 8;
 
-/// The buckets that could be read.
-pub(crate) struct Small(BTreeMap<&'static [u8], Content>);
+/// The small buckets that could be read.
+#[derive(Clone)]
+pub(crate) struct Buckets(BTreeMap<&'static [u8], Content>);
 
-impl Small {
-    /// The first file that has a bucket wins.
-    pub(crate) fn read(files: [(&Option<File>, &Pages); 2]) -> Self {
-        let find = |name| files.iter().find_map(|(file, pages)| read(file.as_ref()?, pages, name));
-        Self(NAMES.into_iter().filter_map(|name| Some((name, find(name)?))).collect())
+/// How the newest root page is recognised.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum NewestRoot {
+    /// It has the highest applied index. This holds even if the last meta page was not written.
+    ByIndex,
+    /// The meta page names it. A restore resets the index, and keeps stale pages with higher ones.
+    ByMetaPage,
+}
+
+impl Buckets {
+    /// Takes each bucket from the first of the `sources` in which it is intact.
+    pub(crate) fn read(files: &Files, sources: &[&Pages], newest: NewestRoot) -> Self {
+        let mut found = BTreeMap::new();
+        for name in NAMES {
+            let read_from = |pages: &&Pages| read(files.get(pages.origin)?, pages, name, newest);
+            if let Some(content) = sources.iter().find_map(read_from) {
+                found.insert(name, content);
+            }
+        }
+        Self(found)
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> Option<&Content> {
@@ -50,100 +73,145 @@ impl Small {
         NAMES.into_iter().map(|name| (name, self.get(name).cloned().unwrap_or_default()))
     }
 
-    pub(crate) fn is_authenticating(&self) -> bool {
-        let flag = self.get(b"auth").and_then(|it| it.get(&b"authEnabled"[..]));
-        flag.is_some_and(|it| *it == [1])
+    pub(crate) fn is_auth_enabled(&self) -> bool {
+        self.value(b"auth", b"authEnabled") == Some(&[1])
     }
 
-    /// The index of the last log entry that they contain.
-    pub(crate) fn applied(&self) -> u64 {
-        let index = self.get(b"meta").and_then(|it| it.get(&b"consistent_index"[..]));
-        index.and_then(|it| it.first_chunk().copied()).map_or(0, u64::from_be_bytes)
+    /// Whether authentication is enabled, and has its users and roles.
+    pub(crate) fn can_authenticate(&self) -> bool {
+        let has_users = self.get(b"authUsers").is_some_and(|users| !users.is_empty());
+        self.is_auth_enabled() && has_users && self.get(b"authRoles").is_some()
     }
 
-    /// Lost buckets must not turn authentication off.
-    pub(crate) fn check_authentication(&self, log: &Log) -> Result<(), Error> {
-        let has_users = self.get(b"authUsers").is_some_and(|it| !it.is_empty());
-        let is_intact = self.is_authenticating() && has_users && self.get(b"authRoles").is_some();
-        let was_in_use = self.is_authenticating()
-            || log.is_authenticating
-            || self.get(b"auth").is_none() && log.has_users;
-        if was_in_use && !is_intact { Err(Error::UsersLost) } else { Ok(()) }
+    /// The index of the last log entry that the buckets contain, or 0 if that is unknown.
+    pub(crate) fn applied_index(&self) -> u64 {
+        let stored = self.value(b"meta", b"consistent_index").unwrap_or_default();
+        stored.first_chunk().copied().map_or(0, u64::from_be_bytes)
+    }
+
+    fn value(&self, bucket: &[u8], name: &[u8]) -> Option<&[u8]> {
+        self.get(bucket)?.get(name).map(Vec::as_slice)
     }
 }
 
-pub(crate) fn read(file: &File, pages: &Pages, bucket: &[u8]) -> Option<Content> {
-    let reader = Reader { file, page_size: pages.page_size };
+/// Parses the bucket `members`.
+pub(crate) fn members(content: &Content) -> Vec<Member> {
+    content.values().filter_map(|json| Member::from_stored(json)).collect()
+}
+
+/// The last compaction according to the bucket `meta`. The scan sees that only where it is inline.
+pub(crate) fn last_compaction(file: &File, pages: &Pages) -> i64 {
+    let meta = read(file, pages, b"meta", NewestRoot::ByIndex).unwrap_or_default();
+    let names = COMPACTIONS.iter().filter_map(|entry| Name::parse(meta.get(*entry)?));
+    names.map(|name| name.revision).max().unwrap_or(0)
+}
+
+/// Makes the bucket `meta` say that the history before a revision is compacted.
+pub(crate) fn mark_compacted(meta: &mut Content, revision: i64) {
+    for entry in COMPACTIONS {
+        meta.insert(entry.to_owned(), Name::first_of(revision).encode(Suffix::None));
+    }
+}
+
+/// Reads one bucket of one file.
+pub(crate) fn read(
+    file: &File,
+    pages: &Pages,
+    bucket: &[u8],
+    newest: NewestRoot,
+) -> Option<Content> {
+    let reader = || Reader {
+        file,
+        page_size: pages.page_size,
+        bucket,
+        bytes_left: MAX_BYTES,
+        content: Content::new(),
+    };
     // A root bucket that has outgrown one page has its index in only one of its leaves.
-    let top = page::size_and_root(file).and_then(|(_, id)| reader.page(id, &mut { LARGEST }));
-    let newest = Vec::from_iter(top.iter().flat_map(|it| Page(it).children()).map(|(_, id)| id));
-    let mut roots = Vec::from_iter(&pages.roots);
-    roots.sort_by_key(|it| Reverse(it.applied.or(newest.contains(&it.id).then_some(u64::MAX))));
-    roots.into_iter().take(MOST_ROOTS).find_map(|root| {
-        let (mut content, budget) = (Content::new(), &mut { LARGEST });
-        let bytes = reader.page(root.id, budget)?;
-        match Page(&bytes).elements().find(|it| it.name == bucket)?.bucket()? {
-            Bucket::Inline(page, _) => add(page, &mut content)?,
-            Bucket::Tree(top) => reader.tree(top, None, 8, budget, &mut content)?,
+    let top = pages.current_root_id.and_then(|id| reader().page(id)).unwrap_or_default();
+    let current_leaves = Vec::from_iter(Page(&top).children().map(|(_, id)| id));
+    let recency = |root: &Root| {
+        let is_current =
+            Some(root.id) == pages.current_root_id || current_leaves.contains(&root.id);
+        match root.applied_index {
+            _ if is_current && newest == NewestRoot::ByMetaPage => Some(u64::MAX),
+            None if current_leaves.contains(&root.id) => Some(u64::MAX),
+            index => index,
         }
-        Some(content)
-    })
+    };
+    let mut roots = Vec::from_iter(&pages.roots);
+    roots.sort_by_key(|root| Reverse(recency(root)));
+    roots.into_iter().take(MAX_ROOTS).find_map(|root| reader().read_under(root))
 }
 
+/// Reads one bucket under one root page. Each method returns `None` at any sign of damage.
 struct Reader<'a> {
     file: &'a File,
     page_size: u64,
+    bucket: &'a [u8],
+    bytes_left: u64,
+    content: Content,
 }
 
 impl Reader<'_> {
-    fn page(&self, id: u64, budget: &mut u64) -> Option<Vec<u8>> {
-        let (mut header, offset) = ([0; 16], id.checked_mul(self.page_size)?);
-        self.file.read_exact_at(&mut header, offset).ok().filter(|()| Page(&header).has_id(id))?;
-        let length = Page(&header).span() * self.page_size;
-        *budget = budget.checked_sub(length)?;
-        let mut bytes = vec![0; usize::try_from(length).ok()?];
-        self.file.read_exact_at(&mut bytes, offset).ok().map(|()| bytes)
+    fn read_under(mut self, root: &Root) -> Option<Content> {
+        let bytes = self.page(root.id)?;
+        let element = Page(&bytes).elements().find(|element| element.name == self.bucket)?;
+        match element.bucket()? {
+            Bucket::Inline(page, _) => add_leaf(self.bucket, page, &mut self.content)?,
+            Bucket::Tree(top) => self.add_tree(top, None, MAX_DEPTH)?,
+        }
+        Some(self.content)
     }
 
-    fn tree(
-        &self,
-        id: u64,
-        first: Option<&[u8]>,
-        depth: u8,
-        budget: &mut u64,
-        content: &mut Content,
-    ) -> Option<()> {
-        let bytes = self.page(id, budget)?;
+    fn page(&mut self, id: u64) -> Option<Vec<u8>> {
+        let offset = id.checked_mul(self.page_size)?;
+        let mut header = [0; 16];
+        self.file.read_exact_at(&mut header, offset).ok()?;
+        if !Page(&header).has_id(id) {
+            return None;
+        }
+        let length = Page(&header).span() * self.page_size;
+        self.bytes_left = self.bytes_left.checked_sub(length)?;
+        let mut bytes = vec![0; usize::try_from(length).ok()?];
+        self.file.read_exact_at(&mut bytes, offset).ok()?;
+        Some(bytes)
+    }
+
+    /// `expected_first` is the name with which the page starts according to its parent.
+    fn add_tree(&mut self, id: u64, expected_first: Option<&[u8]>, depth: u8) -> Option<()> {
+        let bytes = self.page(id)?;
         let page = Page(&bytes);
-        let own = page.elements().map(|it| it.name).chain(page.children().map(|it| it.0)).next();
-        if first.is_some() && own != first {
+        let first_element = page.elements().next().map(|element| element.name);
+        let first_child = page.children().next().map(|(name, _)| name);
+        if expected_first.is_some() && first_element.or(first_child) != expected_first {
             return None;
         }
         if page.is_leaf() {
-            return add(page, content);
+            return add_leaf(self.bucket, page, &mut self.content);
         }
-        own.filter(|_| page.children().count() == page.count())?;
-        let depth = depth.checked_sub(1)?;
-        page.children().try_for_each(|(name, id)| self.tree(id, Some(name), depth, budget, content))
+        if first_child.is_none() || page.children().count() != page.count() {
+            return None;
+        }
+        for (name, child) in page.children() {
+            self.add_tree(child, Some(name), depth.checked_sub(1)?)?;
+        }
+        Some(())
     }
 }
 
-/// Fails for a page that is damaged, or is of the keys or of the root bucket.
-fn add(page: Page<'_>, content: &mut Content) -> Option<()> {
+/// Returns `None` for a page that is damaged, or is of another bucket.
+fn add_leaf(bucket: &[u8], page: Page<'_>, content: &mut Content) -> Option<()> {
     let before = content.len();
-    let is_record = |name: &[u8]| name.first() == Some(&0) && Name::parse(name).is_some();
-    // Zeros read as an element with an empty name, which bbolt does not allow.
-    let own =
-        page.elements().filter(|it| !it.is_bucket && !it.name.is_empty() && !is_record(it.name));
-    content.extend(own.map(|it| (it.name.to_owned(), it.value.to_owned())));
+    for Element { name, value, is_bucket, .. } in page.elements() {
+        let is_record = name.first() == Some(&0) && Name::parse(name).is_some();
+        // Zeros read as an element with an empty name, which bbolt does not allow.
+        if is_bucket || is_record || name.is_empty() || !is_valid_entry(bucket, name, value) {
+            return None;
+        }
+        content.insert(name.to_owned(), value.to_owned());
+    }
     (page.is_leaf() && content.len() - before == page.count()).then_some(())
-}
-
-/// The last compaction according to the bucket `meta`, which may have a page of its own.
-pub(crate) fn compaction(file: Option<&File>, pages: &Pages) -> i64 {
-    let meta = file.and_then(|file| read(file, pages, b"meta")).unwrap_or_default();
-    let revisions = meta.iter().filter(|(name, _)| name.ends_with(b"CompactRev"));
-    revisions.filter_map(|(_, it)| Some(Name::parse(it)?.0.revision)).max().unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -153,6 +221,6 @@ mod tests {
     #[test]
     fn a_leaf_whose_element_is_zeroed_is_damaged() {
         let page = [&[0; 8][..], &[2, 0, 1, 0], &[0; 52]].concat();
-        assert_eq!(add(Page(&page), &mut Content::new()), None);
+        assert_eq!(add_leaf(b"auth", Page(&page), &mut Content::new()), None);
     }
 }

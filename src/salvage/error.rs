@@ -28,8 +28,6 @@ pub enum Error {
         .0.display()
     )]
     NothingLeft(PathBuf),
-    #[error("the backup is of another cluster: its revision {0} is not that of the database")]
-    ForeignBackup(i64),
     #[error(
         "etcd's own authentication was in use, and its users or roles are lost. A snapshot without \
          them would let anybody in; salvage with a backup that has them"
@@ -37,6 +35,7 @@ pub enum Error {
     UsersLost,
 }
 
+/// For `map_err`: attaches the path to an IO error.
 pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> Error {
     move |source| Error::File { path: path.to_owned(), source }
 }

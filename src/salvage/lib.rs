@@ -1,14 +1,32 @@
-//! Rebuilds a snapshot from the damaged files of an etcd member (see `docs/design/salvage.md`).
+//! Rebuilds a snapshot from the damaged files of an etcd member, which are only read.
 //!
-//! `scan` reads every page that is left, and `tree` finds out what these prove. `keyspace` is the
-//! state at the last compaction, which `replay` advances with the `log` and with the later records.
-//! The input is only read.
+//! A member has two files. Its *database* is a tree of pages with one `record` for each change to a
+//! key, of which a *compaction* removes the outdated ones. Its *log* has the recent requests. After
+//! a power cut, pages may be lost or stale, and the last writes may be only in the log.
+//!
+//! | Step | Modules |
+//! |---|---|
+//! | 1. Read every page that is left, and find out what is lost | `scan`, `tree` |
+//! | 2. Read the small buckets, and match the log with the records | `evidence`, `buckets`, `log` |
+//! | 3. Build the keyspace at the last compaction | `base`, `fill` |
+//! | 4. Advance it to the last write | `replay`, `evaluate` |
+//! | 5. Do the same from a backup, and use that if it is of the same history | `backup` |
+//! | 6. Write the snapshot | `write` |
+//!
+//! Whatever a step cannot prove becomes a [`Doubt`]. A result without one is complete.
 
+mod backup;
+mod base;
 mod buckets;
+mod copies;
 mod error;
+mod evaluate;
+mod evidence;
 mod fill;
+mod input;
 mod keyspace;
 mod log;
+mod member;
 mod record;
 mod replay;
 mod report;
@@ -16,123 +34,70 @@ mod request;
 mod restore;
 mod scan;
 mod tree;
+mod value;
 mod write;
 
-use std::fs::{File, TryLockError};
-use std::path::{Path, PathBuf};
+use std::fs::File;
+use std::path::Path;
 
-use etcd_operator_etcd::client::Member;
+use etcd_operator_etcd::client;
+use etcd_operator_etcd::wal::Entries;
 
+use self::buckets::NewestRoot;
 pub use self::error::Error;
 use self::error::at;
-use self::keyspace::Keyspace;
-use self::log::Log;
-use self::record::{Files, Origin};
-use self::replay::Replay;
-pub use self::report::{Doubt, Report, Source};
+use self::evidence::Evidence;
+pub use self::input::Input;
+use self::member::Member;
+use self::record::Files;
+pub use self::report::{BackupUse, Doubt, Report, Source};
 pub use self::restore::{REVISION_BUMP, restore};
 use self::scan::Pages;
+use self::tree::Forest;
 use self::write::Output;
 
-/// The files of a member. Either may be missing.
-#[derive(Clone, Debug)]
-pub struct Input {
-    /// Its database.
-    pub database: PathBuf,
-    /// The directory of its log.
-    pub wal_dir: PathBuf,
-}
-
-impl Input {
-    /// The files in a data directory, or in its directory `member`. Any other file is taken for a
-    /// database without a log.
-    #[must_use]
-    pub fn of(path: &Path) -> Self {
-        let member = Some(path.join("member")).filter(|it| it.is_dir()).unwrap_or(path.into());
-        let database = if path.is_file() { path.into() } else { member.join("snap/db") };
-        Self { database, wal_dir: member.join("wal") }
-    }
-
-    /// Opens the database, and keeps etcd from opening it for as long as the file is open.
-    ///
-    /// # Errors
-    /// When etcd is using it, or it exists and cannot be opened.
-    pub fn lock(&self) -> Result<Option<File>, Error> {
-        let file = match File::open(&self.database) {
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
-            file => file.map_err(at(&self.database))?,
-        };
-        match file.try_lock_shared() {
-            Err(TryLockError::WouldBlock) => Err(Error::InUse(self.database.clone())),
-            // A copy may be on a file system without locks.
-            Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(file)),
-        }
-    }
-}
-
-/// The members that the newest readable page of a database lists. The whole file is read.
-#[must_use]
-pub fn members(database: &Path) -> Vec<Member> {
-    let read = || {
-        let file = File::open(database).ok()?;
-        buckets::read(&file, &Pages::scan(&file, Origin::Database).ok()?, b"members")
-    };
-    read().iter().flatten().filter_map(|(_, json)| Member::from_stored(json)).collect()
-}
-
 /// Writes the plain snapshot `out`, which must not exist. It appears only once it is whole and
-/// durable. `backup` is a verified plain snapshot of the same cluster.
+/// durable. `backup` is a plain snapshot whose digest is verified. [`Report::backup`] says whether it
+/// could be used.
 ///
 /// # Errors
 /// When etcd is running, nothing is left, or the file system fails.
 pub fn salvage(input: &Input, backup: Option<&Path>, out: &Path) -> Result<Report, Error> {
-    let output = Output::create(out)?;
-    let files = Files {
-        database: input.lock()?,
-        backup: backup.map(|path| File::open(path).map_err(at(path))).transpose()?,
-        replayed: output.scratch_file()?,
+    let output = Output::new(out)?;
+    let mut files =
+        Files { database: input.lock()?, backup: None, replayed: output.scratch_file()? };
+    let pages = match &files.database {
+        Some(file) => Pages::of_database(file).map_err(at(&input.database))?,
+        None => Pages::default(),
     };
-    let scan = |file: &Option<File>, origin| match file {
-        Some(file) => Pages::scan(file, origin),
-        None => Ok(Pages::default()),
-    };
-    let own = scan(&files.database, Origin::Database).map_err(at(&input.database))?;
-    let saved = scan(&files.backup, Origin::Backup).map_err(Error::Io)?;
-    if let Some(revision) = own.first_conflict_with(&saved) {
-        return Err(Error::ForeignBackup(revision));
+    let mut backup_pages = None;
+    let mut unusable = None;
+    match backup.map(backup::open) {
+        Some(Ok((file, pages))) => {
+            files.backup = Some(file);
+            backup_pages = Some(pages);
+        }
+        Some(Err(error)) => unusable = Some(BackupUse::Unusable { why: format!("it {error}") }),
+        None => {}
     }
-    let small = buckets::Small::read([(&files.database, &own), (&files.backup, &saved)]);
-    let log = Log::read(&input.wal_dir, &small, [&own, &saved])?;
-    small.check_authentication(&log)?;
 
-    let starts = [
-        (Source::Backup, !saved.records.is_empty()),
-        (Source::Database, own.has_data()),
-        (Source::Log, log.is_from_bootstrap()),
-    ];
-    let mut best = None::<Replay<'_>>;
-    for (source, _) in starts.into_iter().filter(|(_, is_possible)| *is_possible) {
-        let (keyspace, later) = match source {
-            Source::Backup => (Keyspace::of(&saved, &files, &log)?, vec![&saved, &own]),
-            Source::Database => (Keyspace::of(&own, &files, &log)?, vec![&own]),
-            Source::Log => (Keyspace::empty(&files), vec![&own]),
-        };
-        let replay = Replay::run(source, keyspace, later, &log, &small)?;
-        let is_complete = replay.is_complete();
-        // The backup may have writes that the disk has lost from the log too.
-        if let Some(ahead) = best.as_mut().filter(|it| is_complete && it.is_ahead_of(&replay)) {
-            ahead.doubts.clear();
-        }
-        // A new log that etcd started on an old database does not lead to its keys.
-        let is_usable = is_complete || source != Source::Log;
-        if is_usable && best.as_ref().is_none_or(|best| replay.rank() <= best.rank()) {
-            best = Some(replay);
-        }
-        if is_complete {
-            break;
-        }
+    let database = Forest::of(&pages);
+    let entries = Entries::read(&input.wal_dir)?;
+    let member =
+        Member::salvage(Evidence::read(&files, &database, &entries, None)?, &input.wal_dir)?;
+    let other_voters = member.other_voters;
+    if let Some(pages) = &backup_pages {
+        return Ok(Report { other_voters, ..backup::salvage(member, pages, &output)? });
     }
-    let best = best.ok_or_else(|| Error::NothingLeft(input.database.clone()))?;
-    let leases = [&saved.leases, &own.leases, &log.ttls];
-    output.write(best, &small, &leases)
+    let outcome = member.outcome.ok_or_else(|| Error::NothingLeft(input.database.clone()))?;
+    Ok(Report { backup: unusable, other_voters, ..output.write(outcome, &member.evidence)? })
+}
+
+/// The members that the newest readable page of a database lists. The whole file is read.
+#[must_use]
+pub fn members(database: &Path) -> Vec<client::Member> {
+    let Ok(file) = File::open(database) else { return Vec::new() };
+    let Ok(pages) = Pages::of_database(&file) else { return Vec::new() };
+    let stored = buckets::read(&file, &pages, b"members", NewestRoot::ByIndex);
+    buckets::members(&stored.unwrap_or_default())
 }

@@ -1,46 +1,149 @@
-//! One revision of one key, and where its bytes are.
+//! Records, which are the entries of etcd's bucket `key`: one for each change to one key.
+//!
+//! A transaction at revision 7 that puts `a` and deletes `b` leaves two. The first has the [`Name`]
+//! 7_0 and holds `a` with its value. The second has the name 7_1 and is the tombstone of `b`.
+//!
+//! A [`Record`] holds only hashes and a place in one of the [`Files`], so that memory does not grow
+//! with the sizes of keys and values.
 
 use std::fs::File;
 use std::hash::{DefaultHasher, Hasher as _};
-use std::io;
+use std::io::{self, Seek as _, SeekFrom};
+use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
 use etcd_operator_etcd::wal::crc32c;
 use prost::Message;
 use prost::bytes::Bytes;
 
-/// The name of a record in the bucket `key`.
+/// A revision outside of these is damaged. The limit leaves room for a revision bump.
+const VALID_REVISIONS: Range<i64> = 1..1 << 62;
+
+/// A record that was found in a page, or made from the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Record {
+    pub(crate) revision: i64,
+    pub(crate) sub_revision: u32,
+    pub(crate) digest: Digest,
+    pub(crate) origin: Origin,
+    /// Where its [`KeyValue`] starts in the file.
+    pub(crate) offset: u64,
+    pub(crate) length: u32,
+    pub(crate) has_lease: bool,
+    /// Whether it is neither the first nor the last record of its page.
+    pub(crate) has_both_neighbours: bool,
+    /// Whether it spans blocks of the disk. If only some of them were written, it is torn.
+    pub(crate) spans_blocks: bool,
+}
+
+impl Record {
+    pub(crate) fn name(&self) -> Name {
+        Name { revision: self.revision, sub_revision: self.sub_revision }
+    }
+
+    pub(crate) fn key(&self) -> KeyId {
+        self.digest.key
+    }
+
+    /// Whether it has no value. That includes the record of a revision bump.
+    pub(crate) fn is_deletion(&self) -> bool {
+        self.digest.is_deletion()
+    }
+
+    /// Whether a power cut can have damaged its value.
+    pub(crate) fn may_be_torn(&self) -> bool {
+        self.spans_blocks && self.origin == Origin::Database
+    }
+
+    /// Whether it is the empty record that `etcdutl --bump-revision` leaves.
+    pub(crate) fn is_revision_bump(&self) -> bool {
+        self.length == 0
+    }
+}
+
+/// Whether the copies of one record, which are ordered by their digests, agree in the key. If not,
+/// etcd has written that revision twice.
+pub(crate) fn are_of_one_key(copies: &[Record]) -> bool {
+    copies.first().map(Record::key) == copies.last().map(Record::key)
+}
+
+/// The name of a record, by which the bucket is ordered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Name {
     pub(crate) revision: i64,
-    /// Its place among the changes of that revision.
-    pub(crate) position: u32,
+    /// The number of the change within its revision, from 0.
+    pub(crate) sub_revision: u32,
+}
+
+/// The end of a stored name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Suffix {
+    None,
+    Tombstone,
 }
 
 impl Name {
-    /// Also returns whether it is a tombstone's.
-    pub(crate) fn parse(bytes: &[u8]) -> Option<(Self, bool)> {
-        let (revision, rest) = bytes.split_first_chunk()?;
-        let (position, mark) = rest.strip_prefix(b"_")?.split_first_chunk()?;
-        // This leaves room to count on, and to raise the revision.
-        let revision =
-            Some(i64::from_be_bytes(*revision)).filter(|it| (1..1 << 62).contains(it))?;
-        let position = u32::try_from(u64::from_be_bytes(*position)).ok()?;
-        matches!(mark, b"" | b"t").then_some((Self { revision, position }, !mark.is_empty()))
-    }
-
     pub(crate) fn first_of(revision: i64) -> Self {
-        Self { revision, position: 0 }
+        Self { revision, sub_revision: 0 }
     }
 
-    pub(crate) fn encode(self, is_deletion: bool) -> Vec<u8> {
-        let (revision, position) = (self.revision, u64::from(self.position));
-        let mark: &[u8] = if is_deletion { b"t" } else { b"" };
-        [&revision.to_be_bytes()[..], b"_", &position.to_be_bytes(), mark].concat()
+    pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
+        Self::parse_with_suffix(bytes).map(|(name, _)| name)
+    }
+
+    pub(crate) fn parse_with_suffix(bytes: &[u8]) -> Option<(Self, Suffix)> {
+        let (revision, rest) = bytes.split_first_chunk()?;
+        let (sub_revision, suffix) = rest.strip_prefix(b"_")?.split_first_chunk()?;
+        let name = Self {
+            revision: i64::from_be_bytes(*revision),
+            sub_revision: u32::try_from(u64::from_be_bytes(*sub_revision)).ok()?,
+        };
+        let suffix = match suffix {
+            b"" => Suffix::None,
+            b"t" => Suffix::Tombstone,
+            _ => return None,
+        };
+        VALID_REVISIONS.contains(&name.revision).then_some((name, suffix))
+    }
+
+    pub(crate) fn encode(self, suffix: Suffix) -> Vec<u8> {
+        let mut bytes = self.revision.to_be_bytes().to_vec();
+        bytes.push(b'_');
+        bytes.extend(u64::from(self.sub_revision).to_be_bytes());
+        if suffix == Suffix::Tombstone {
+            bytes.push(b't');
+        }
+        bytes
     }
 }
 
-/// `mvccpb.KeyValue`.
+/// A range of revisions that includes both ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Revisions {
+    pub(crate) first: i64,
+    pub(crate) last: i64,
+}
+
+impl Revisions {
+    pub(crate) fn only(revision: i64) -> Self {
+        Self { first: revision, last: revision }
+    }
+
+    pub(crate) fn contains(self, revision: i64) -> bool {
+        (self.first..=self.last).contains(&revision)
+    }
+
+    pub(crate) fn count(self) -> i64 {
+        self.last - self.first + 1
+    }
+
+    /// The smallest range that contains both.
+    pub(crate) fn spanning(self, other: Self) -> Self {
+        Self { first: self.first.min(other.first), last: self.last.max(other.last) }
+    }
+}
+
+/// `mvccpb.KeyValue`, the content of a record.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct KeyValue {
     #[prost(bytes = "bytes", tag = "1")]
@@ -57,8 +160,26 @@ pub(crate) struct KeyValue {
     pub(crate) lease: i64,
 }
 
-/// Stands for a key, so that memory does not grow with the keys' lengths. With 96 bits, two of a
-/// hundred million keys collide in less than one of 10^13 salvages.
+impl KeyValue {
+    pub(crate) fn tombstone(key: Bytes) -> Self {
+        Self { key, ..Self::default() }
+    }
+
+    pub(crate) fn digest(&self) -> Digest {
+        match self.modified {
+            0 => Digest::of_deletion(&self.key),
+            _ => Digest::of_put(&self.key, &self.value),
+        }
+    }
+
+    /// The key as text, for a report.
+    pub(crate) fn printable_key(&self) -> String {
+        String::from_utf8_lossy(&self.key).escape_debug().to_string()
+    }
+}
+
+/// The hash of a key. With 96 bits, two of a hundred million keys collide in less than one of 10^13
+/// salvages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct KeyId([u32; 3]);
 
@@ -71,83 +192,84 @@ impl KeyId {
     }
 }
 
-/// What a record and the request that wrote it have in common.
+/// The hashes of a key and its value, which a record shares with the request that wrote it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(crate) struct Mark {
+pub(crate) struct Digest {
     pub(crate) key: KeyId,
     /// The checksum of the value, or 0 for a deletion.
-    sum: u32,
+    value: u32,
 }
 
-impl Mark {
-    pub(crate) fn of(key: &[u8], value: Option<&[u8]>) -> Self {
-        Self { key: KeyId::of(key), sum: value.map_or(0, |it| crc32c(1, it).max(1)) }
+impl Digest {
+    pub(crate) fn of_put(key: &[u8], value: &[u8]) -> Self {
+        Self { key: KeyId::of(key), value: crc32c(1, value).max(1) }
+    }
+
+    pub(crate) fn of_deletion(key: &[u8]) -> Self {
+        Self { key: KeyId::of(key), value: 0 }
     }
 
     pub(crate) fn is_deletion(self) -> bool {
-        self.sum == 0
+        self.value == 0
     }
 }
 
-/// The file of a record.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Which of the [`Files`] has a record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Origin {
+    #[default]
     Database,
     Backup,
     Replayed,
 }
 
-/// A record that was found, or made from the log.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Record {
-    pub(crate) revision: i64,
-    pub(crate) position: u32,
-    pub(crate) mark: Mark,
-    pub(crate) origin: Origin,
-    pub(crate) offset: u64,
-    pub(crate) length: u32,
-    pub(crate) has_lease: bool,
-    /// Whether it has a neighbour on each side in its page.
-    pub(crate) is_inner: bool,
-    /// Whether it spans blocks of the disk, of which only some may have been written.
-    pub(crate) is_split: bool,
-}
-
-impl Record {
-    pub(crate) fn name(&self) -> Name {
-        Name { revision: self.revision, position: self.position }
-    }
-}
-
-/// The files in which records are.
+/// The files that hold the content of the records.
 pub(crate) struct Files {
     pub(crate) database: Option<File>,
     pub(crate) backup: Option<File>,
+    /// A temporary file for the records that are made from the log.
     pub(crate) replayed: File,
 }
 
 impl Files {
-    pub(crate) fn bytes(&self, record: &Record) -> io::Result<Bytes> {
-        let file = match record.origin {
+    pub(crate) fn get(&self, origin: Origin) -> Option<&File> {
+        match origin {
             Origin::Database => self.database.as_ref(),
             Origin::Backup => self.backup.as_ref(),
             Origin::Replayed => Some(&self.replayed),
-        };
-        let mut bytes = vec![0; record.length as usize];
-        file.ok_or(io::ErrorKind::NotFound)?.read_exact_at(&mut bytes, record.offset)?;
-        Ok(bytes.into())
+        }
     }
 
     pub(crate) fn read(&self, record: &Record) -> io::Result<KeyValue> {
-        decode(self.bytes(record)?)
+        let file = self.get(record.origin).ok_or(io::ErrorKind::NotFound)?;
+        let mut bytes = vec![0; record.length as usize];
+        file.read_exact_at(&mut bytes, record.offset)?;
+        KeyValue::decode(Bytes::from(bytes))
+            .map_err(|_| io::Error::other("the data has changed while it was read"))
+    }
+
+    /// Makes a record of a change that a log entry has caused.
+    pub(crate) fn add_replayed(&self, name: Name, change: &KeyValue) -> io::Result<Record> {
+        let bytes = change.encode_to_vec();
+        let offset = (&self.replayed).seek(SeekFrom::End(0))?;
+        self.replayed.write_all_at(&bytes, offset)?;
+        Ok(Record {
+            revision: name.revision,
+            sub_revision: name.sub_revision,
+            digest: change.digest(),
+            origin: Origin::Replayed,
+            offset,
+            length: u32::try_from(bytes.len()).map_err(io::Error::other)?,
+            has_lease: change.lease != 0,
+            has_both_neighbours: false,
+            spans_blocks: false,
+        })
     }
 }
 
-pub(crate) fn decode(bytes: Bytes) -> io::Result<KeyValue> {
-    KeyValue::decode(bytes).map_err(|_| io::Error::other("the data has changed while it was read"))
-}
-
-/// A key as text.
-pub(crate) fn show(key: &[u8]) -> String {
-    String::from_utf8_lossy(key).escape_debug().to_string()
+/// The records with one revision, among records that are ordered by name.
+pub(crate) fn with_revision(records: &[Record], revision: i64) -> &[Record] {
+    let start = records.partition_point(|record| record.revision < revision);
+    let end = records.partition_point(|record| record.revision <= revision);
+    records.get(start..end).unwrap_or_default()
 }

@@ -1,10 +1,11 @@
-//! What a salvage has recovered, and what is in doubt.
+//! What a salvage has recovered, and what is in doubt, as text and as JSON.
 
 use std::fmt;
 
+use etcd_operator_etcd::overlap::Relation;
 use serde::Serialize;
 
-/// So many keys of a doubt are named in its text.
+/// The number of keys that the text of a doubt names. The JSON has all.
 const SHOWN: usize = 10;
 
 /// The result of a salvage. Fields may be added to its JSON, but not renamed.
@@ -25,6 +26,74 @@ pub struct Report {
     pub revisions_from_log: u64,
     /// What is in doubt.
     pub doubts: Vec<Doubt>,
+    /// How the backup relates to the member's files, if one was given.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backup: Option<BackupUse>,
+    /// The number of other voters in the member's cluster. They may have later writes.
+    pub other_voters: usize,
+}
+
+/// How a backup relates to a member's files. `revision` is the backup's last one, and `at` the first
+/// in which they were seen to differ.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(tag = "relation")]
+#[allow(missing_docs, reason = "the fields are the same in all variants")]
+pub enum BackupUse {
+    /// The member's files continue the backup, so they may be joined.
+    Continued { revision: i64 },
+    /// The backup continues the member's files, so the result is its state.
+    Ahead { revision: i64 },
+    /// The backup has writes of the member's log and then others, as after a later restore.
+    Newer { revision: i64, at: i64 },
+    /// The backup is of another history, and nothing shows that to be the newer one.
+    Diverged { revision: i64, at: i64 },
+    /// There is no evidence either way.
+    Unknown { revision: i64 },
+    /// The backup cannot be read, or is damaged.
+    Unusable { why: String },
+}
+
+impl BackupUse {
+    /// Whether the backup and the member's files are of one history.
+    #[must_use]
+    pub fn relation(&self) -> Relation {
+        match *self {
+            Self::Continued { .. } | Self::Ahead { .. } => Relation::Continues,
+            Self::Newer { at, .. } | Self::Diverged { at, .. } => {
+                Relation::Diverged { revision: at }
+            }
+            Self::Unknown { .. } | Self::Unusable { .. } => Relation::Unknown,
+        }
+    }
+}
+
+impl fmt::Display for BackupUse {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Continued { revision } => {
+                write!(f, "the member's files continue the backup from revision {revision}")
+            }
+            Self::Ahead { revision } => {
+                write!(f, "the backup continues the member's files up to revision {revision}")
+            }
+            Self::Newer { at, .. } => write!(
+                f,
+                "the backup is not joined with the member's files: it has writes of the member's \
+                 log but differs at revision {at}, as when the cluster was restored later"
+            ),
+            Self::Diverged { at, .. } => write!(
+                f,
+                "the backup is not joined with the member's files: it differs at revision {at}, so \
+                 a restore lies between them, or it is of another cluster"
+            ),
+            Self::Unknown { revision } => write!(
+                f,
+                "the backup is not joined with the member's files: nothing shows that its revision \
+                 {revision} is of the same history"
+            ),
+            Self::Unusable { why } => write!(f, "the backup is not used: {why}"),
+        }
+    }
 }
 
 /// Where the state is from on which the log is replayed.
@@ -68,6 +137,9 @@ pub enum Doubt {
     Authentication {
         why: String,
     },
+    BackupMayBeNewer {
+        revision: i64,
+    },
 }
 
 impl fmt::Display for Doubt {
@@ -102,6 +174,11 @@ impl fmt::Display for Doubt {
             ),
             Self::LogNotReplayed { why } => write!(f, "the last writes may be missing: {why}"),
             Self::Authentication { why } => write!(f, "check etcd's own authentication: {why}"),
+            Self::BackupMayBeNewer { revision } => write!(
+                f,
+                "the backup, at revision {revision}, may have later writes than these files; if it \
+                 is the newer one, restore the backup instead"
+            ),
         }
     }
 }
@@ -126,6 +203,9 @@ impl fmt::Display for Report {
             Source::Log => "the log".to_owned(),
         };
         write!(f, "{verdict} up to revision {revision}: {keys} keys, from {source}")?;
+        if let Some(backup) = &self.backup {
+            write!(f, "\n  Note: {backup}")?;
+        }
         self.doubts.iter().try_for_each(|doubt| write!(f, "\n  In doubt: {doubt}"))
     }
 }

@@ -1,7 +1,12 @@
 //! The parts of etcd's requests that decide what a log entry writes.
+//!
+//! The tags are those of etcd's `raft_internal.proto` and `rpc.proto`. An update by an API server,
+//! for example, is a [`Txn`] with one [`Compare`] of the key's revision, and one [`Put`] on success.
 
 use prost::Message;
 use prost::bytes::Bytes;
+
+use crate::record::Digest;
 
 /// `etcdserverpb.InternalRaftRequest`.
 #[derive(Clone, PartialEq, Message)]
@@ -15,11 +20,11 @@ pub(crate) struct Request {
     #[prost(message, optional, tag = "6")]
     txn: Option<Txn>,
     #[prost(message, optional, tag = "7")]
-    pub(crate) compaction: Option<Number>,
+    pub(crate) compaction: Option<Compaction>,
     #[prost(message, optional, tag = "8")]
     pub(crate) grant: Option<Grant>,
     #[prost(message, optional, tag = "9")]
-    pub(crate) revoke: Option<Number>,
+    pub(crate) revoke: Option<Revoke>,
     #[prost(message, optional, tag = "10")]
     pub(crate) alarm: Option<AlarmRequest>,
     #[prost(
@@ -67,11 +72,16 @@ pub(crate) struct Header {
     pub(crate) auth_revision: u64,
 }
 
-/// A request whose first field is all that matters: a revision, or a lease.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct Number {
+pub(crate) struct Compaction {
     #[prost(int64, tag = "1")]
-    pub(crate) value: i64,
+    pub(crate) revision: i64,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct Revoke {
+    #[prost(int64, tag = "1")]
+    pub(crate) id: i64,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -84,20 +94,32 @@ pub(crate) struct Grant {
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct AlarmRequest {
-    /// 1 raises it, and 2 disarms it.
-    #[prost(int32, tag = "1")]
+    #[prost(enumeration = "AlarmAction", tag = "1")]
     pub(crate) action: i32,
     #[prost(uint64, tag = "2")]
     pub(crate) member: u64,
-    #[prost(int32, tag = "3")]
+    #[prost(enumeration = "AlarmKind", tag = "3")]
     pub(crate) kind: i32,
 }
 
-/// `etcdserverpb.AlarmMember`, as the bucket `alarm` has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum AlarmAction {
+    Get = 0,
+    Raise = 1,
+    Disarm = 2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum AlarmKind {
+    None = 0,
+    NoSpace = 1,
+    Corrupt = 2,
+}
+
+/// `etcdserverpb.AlarmMember`, as the bucket `alarm` has it. The worst kind sorts last.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub(crate) struct Alarm {
-    /// 1 is NOSPACE, and 2 is CORRUPT.
-    #[prost(int32, tag = "2")]
+    #[prost(enumeration = "AlarmKind", tag = "2")]
     pub(crate) kind: i32,
     #[prost(uint64, tag = "1")]
     pub(crate) member: u64,
@@ -155,11 +177,9 @@ pub(crate) struct Op {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct Compare {
-    /// Equal, greater, less, or not equal.
-    #[prost(int32, tag = "1")]
-    pub(crate) result: i32,
-    /// The version, the revision of the creation, that of the last change, the value, or the lease.
-    #[prost(int32, tag = "2")]
+    #[prost(enumeration = "Operator", tag = "1")]
+    pub(crate) operator: i32,
+    #[prost(enumeration = "Target", tag = "2")]
     pub(crate) target: i32,
     #[prost(bytes = "bytes", tag = "3")]
     pub(crate) key: Bytes,
@@ -177,6 +197,24 @@ pub(crate) struct Compare {
     pub(crate) end: Bytes,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Operator {
+    Equal = 0,
+    Greater = 1,
+    Less = 2,
+    NotEqual = 3,
+}
+
+/// The field of a key that is compared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub(crate) enum Target {
+    Version = 0,
+    Created = 1,
+    Modified = 2,
+    Value = 3,
+    Lease = 4,
+}
+
 impl Request {
     /// What it does to keys, as one operation of a transaction.
     pub(crate) fn op(&self) -> Op {
@@ -189,25 +227,34 @@ impl Request {
     }
 }
 
-impl Txn {
-    /// The keys that it expects to have been written last in a certain revision, each with that.
-    pub(crate) fn expected_revisions(&self) -> impl Iterator<Item = (&Bytes, i64)> {
-        let is_it = |it: &&Compare| (it.target, it.result) == (2, 0) && it.end.is_empty();
-        self.compare.iter().filter(is_it).map(|it| (&it.key, it.modified))
+impl Compare {
+    /// The revision in which the client expects the key to have been written last, if it tests that.
+    pub(crate) fn expected_revision(&self) -> Option<i64> {
+        let tests_that = self.target() == Target::Modified && self.operator() == Operator::Equal;
+        tests_that.then_some(self.modified)
     }
 }
 
 impl Op {
-    /// Visits the operations of all branches.
-    pub(crate) fn visit(&self, visit: &mut impl FnMut(&Self)) {
-        visit(self);
-        let nested = self.txn.iter().flat_map(|it| it.success.iter().chain(&it.failure));
-        nested.for_each(|op| op.visit(visit));
+    /// The operations in both branches, if this is a transaction.
+    pub(crate) fn branches(&self) -> impl Iterator<Item = &Self> {
+        self.txn.iter().flat_map(|txn| txn.success.iter().chain(&txn.failure))
     }
 
-    /// Whether the alarm NOSPACE rejects it. etcd does not look into nested transactions for that.
-    pub(crate) fn takes_space(&self) -> bool {
-        let mut direct = self.txn.iter().flat_map(|it| it.success.iter().chain(&it.failure));
-        self.put.is_some() || direct.any(|op| op.put.is_some())
+    /// Whether any branch, at any depth, deletes a key or a range that has it.
+    pub(crate) fn may_delete(&self, key: &Bytes) -> bool {
+        let has_key = |delete: &Delete| match *delete.end {
+            [] => delete.key == key,
+            [0] => delete.key <= key,
+            _ => (&delete.key..&delete.end).contains(&key),
+        };
+        self.delete.as_ref().is_some_and(has_key) || self.branches().any(|op| op.may_delete(key))
+    }
+
+    /// The writes in all branches, at any depth. A deletion of a range is known by its first key.
+    pub(crate) fn possible_writes(&self) -> Vec<Digest> {
+        let put = self.put.iter().map(|put| Digest::of_put(&put.key, &put.value));
+        let deletion = self.delete.iter().map(|delete| Digest::of_deletion(&delete.key));
+        put.chain(deletion).chain(self.branches().flat_map(Self::possible_writes)).collect()
     }
 }

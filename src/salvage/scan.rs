@@ -1,17 +1,21 @@
-//! Reads every page of a database that bears its own number, whether or not a tree reaches it.
+//! Reads every page of a database, whether or not a tree still reaches it.
 //!
-//! A record never changes, so each one that is found is true. Only absence can mislead.
+//! bbolt writes a changed page to another place, and leaves the old one until it reuses that. So a
+//! record whose current page is lost may survive in an older one. A record never changes, so each
+//! one that is found is true. Only absence can mislead, which is the subject of [`crate::tree`].
+//!
+//! A page is known by a header with its own ID: the block at 40,960 starts one if it says "page 10".
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::io::{self, BufReader, Read as _, Seek as _};
 use std::os::unix::fs::FileExt as _;
 
-use etcd_operator_etcd::db::page::{self, Bucket, Page};
+use etcd_operator_etcd::db::page::{self, Bucket, Element, Page};
 use prost::Message;
 use prost::bytes::Bytes;
 
-use crate::record::{KeyValue, Mark, Name, Origin, Record};
+use crate::record::{KeyValue, Name, Origin, Record, Suffix, with_revision};
 
 /// bbolt uses the page size of the machine that created the file.
 const PAGE_SIZES: [u64; 5] = [65_536, 32_768, 16_384, 8192, 4096];
@@ -20,35 +24,44 @@ const BLOCK: u64 = 4096;
 /// A leaf holds a few values, and etcd's largest request is far smaller.
 const LARGEST_PAGE: u64 = 256 << 20;
 
-/// The pages of one file. Each list is ordered by ID.
+/// What was found in one file. The lists of pages are ordered by ID.
 #[derive(Default)]
 pub(crate) struct Pages {
+    pub(crate) origin: Origin,
     pub(crate) page_size: u64,
-    /// Every copy of every record, ordered by name.
+    /// Every copy of every record, ordered by name and then by digest.
     pub(crate) records: Vec<Record>,
     pub(crate) leaves: Vec<Leaf>,
     pub(crate) branches: Vec<Branch>,
     pub(crate) roots: Vec<Root>,
+    /// The top page of the root bucket according to the meta page, if one is readable.
+    pub(crate) current_root_id: Option<u64>,
     /// The TTL of each lease.
-    pub(crate) leases: HashMap<i64, i64>,
-    /// The highest revision that a compaction is known to have reached for.
+    pub(crate) lease_ttls: HashMap<i64, i64>,
+    /// The highest revision at which a compaction is known to have started.
     pub(crate) compacted: i64,
-    /// Whether the file is a verified snapshot.
-    pub(crate) is_trusted: bool,
 }
 
-/// A leaf of the bucket `key`, as far as it is valid.
+/// A leaf of the bucket `key`, up to its first damaged record.
 pub(crate) struct Leaf {
     pub(crate) id: u64,
     pub(crate) first: Name,
     pub(crate) last: Name,
+    /// Whether none of its records is damaged.
     pub(crate) is_whole: bool,
 }
 
-/// A branch of the bucket `key`.
+/// A branch of the bucket `key`. It has at least one child.
 pub(crate) struct Branch {
     pub(crate) id: u64,
-    pub(crate) children: Vec<(Name, u64)>,
+    pub(crate) children: Vec<Pointer>,
+}
+
+/// What a branch says of a child.
+pub(crate) struct Pointer {
+    /// The name of the first record under the child.
+    pub(crate) first: Name,
+    pub(crate) page: u64,
 }
 
 /// A leaf of the root bucket, which holds the other buckets. Each commit writes a new one.
@@ -56,11 +69,11 @@ pub(crate) struct Branch {
 pub(crate) struct Root {
     pub(crate) id: u64,
     /// The index of the last log entry that its commit contains.
-    pub(crate) applied: Option<u64>,
+    pub(crate) applied_index: Option<u64>,
     /// The revision of the last compaction that had finished.
-    pub(crate) finished: i64,
+    pub(crate) finished_compaction: i64,
     /// The top page of the bucket `key`.
-    pub(crate) keys: Option<u64>,
+    pub(crate) top_of_keys: Option<u64>,
 }
 
 /// `leasepb.Lease`.
@@ -73,61 +86,83 @@ pub(crate) struct Lease {
 }
 
 impl Pages {
-    pub(crate) fn scan(mut file: &File, origin: Origin) -> io::Result<Self> {
-        let (page_size, is_trusted) = (page_size(file), origin == Origin::Backup);
-        let mut pages = Self { page_size, is_trusted, ..Self::default() };
-        file.rewind()?;
-        let mut input = BufReader::with_capacity(1 << 20, file);
-        let (mut open, mut block) = (None::<(u64, Vec<u8>)>, Vec::new());
-        for id in 0.. {
-            block.clear();
-            let is_end = (&mut input).take(page_size).read_to_end(&mut block)? == 0;
-            // A header ends the overflow of a freed page before it.
-            let starts = Page(&block).has_id(id);
-            let has_ended = |(_, bytes): &mut (u64, Vec<u8>)| {
-                starts
-                    || is_end
-                    || bytes.len() as u64 >= (Page(bytes).span() * page_size).min(LARGEST_PAGE)
-            };
-            if let Some((id, bytes)) = open.take_if(has_ended) {
-                pages.add(id, &bytes.into(), origin);
+    pub(crate) fn of_database(file: &File) -> io::Result<Self> {
+        Self::scan(file, Origin::Database, |_| true)
+    }
+
+    /// Reads only the pages in use. etcd goes on writing to the others while it sends a snapshot.
+    pub(crate) fn of_backup(file: &File, in_use: &HashSet<u64>) -> io::Result<Self> {
+        Self::scan(file, Origin::Backup, |id| in_use.contains(&id))
+    }
+
+    /// Whether these are the pages of one intact tree.
+    pub(crate) fn is_verified(&self) -> bool {
+        self.origin == Origin::Backup
+    }
+
+    /// The highest name that any page mentions. Its record may be lost.
+    pub(crate) fn highest_name(&self) -> Name {
+        let pointers = self.branches.iter().filter_map(|branch| branch.children.last());
+        let last_record = self.records.last().map(Record::name);
+        pointers.map(|pointer| pointer.first).chain(last_record).max().unwrap_or_default()
+    }
+
+    /// All copies of the records with this revision.
+    pub(crate) fn records_at(&self, revision: i64) -> &[Record] {
+        with_revision(&self.records, revision)
+    }
+
+    /// The first revision after this one that has a record.
+    pub(crate) fn revision_after(&self, revision: i64) -> Option<i64> {
+        let next = self.records.partition_point(|record| record.revision <= revision);
+        self.records.get(next).map(|record| record.revision)
+    }
+
+    /// The root page that etcd would use.
+    pub(crate) fn current_root(&self) -> Option<&Root> {
+        self.roots.iter().find(|root| Some(root.id) == self.current_root_id)
+    }
+
+    fn scan(file: &File, origin: Origin, is_wanted: impl Fn(u64) -> bool) -> io::Result<Self> {
+        let page_size = page_size(file);
+        let current_root_id = page::size_and_root(file).map(|(_, root)| root);
+        let mut pages = Self { origin, page_size, current_root_id, ..Self::default() };
+        for_each_page(file, page_size, |id, bytes| {
+            if is_wanted(id) {
+                pages.add(id, &bytes);
             }
-            match &mut open {
-                _ if is_end => break,
-                Some((_, bytes)) => bytes.extend_from_slice(&block),
-                None => open = starts.then(|| (id, block.clone())),
-            }
-        }
-        pages.records.sort_unstable_by_key(|it| (it.name(), it.mark, it.offset));
+        })?;
+        pages.records.sort_unstable_by_key(|record| (record.name(), record.digest, record.offset));
         Ok(pages)
     }
 
-    fn add(&mut self, id: u64, bytes: &Bytes, origin: Origin) {
+    /// A page does not name its bucket, so its content decides what it is.
+    fn add(&mut self, id: u64, bytes: &Bytes) {
         let page = Page(bytes);
-        let children = page.children().map_while(|(name, id)| Some((Name::parse(name)?.0, id)));
-        let children = Vec::from_iter(children);
+        let pointer = |(name, page)| Some(Pointer { first: Name::parse(name)?, page });
+        let children = Vec::from_iter(page.children().map_while(pointer));
         if !children.is_empty() && children.len() == page.count() {
             self.branches.push(Branch { id, children });
-        } else if page.elements().next().is_some_and(|it| it.is_bucket) {
-            self.add_root(id, bytes, origin);
+        } else if page.elements().next().is_some_and(|element| element.is_bucket) {
+            self.add_root(id, bytes);
         } else {
-            self.add_leaf(id, 0, bytes, origin);
+            self.add_leaf(id, 0, bytes);
             self.add_leases(page);
         }
     }
 
-    fn add_root(&mut self, id: u64, bytes: &Bytes, origin: Origin) {
+    fn add_root(&mut self, id: u64, bytes: &Bytes) {
         let mut root = Root { id, ..Root::default() };
         for element in Page(bytes).elements() {
             match (element.name, element.bucket()) {
-                (b"key", Some(Bucket::Tree(top))) => root.keys = Some(top),
+                (b"key", Some(Bucket::Tree(top))) => root.top_of_keys = Some(top),
                 (b"key", Some(Bucket::Inline(page, offset))) => {
-                    self.add_leaf(id, element.offset + offset, &bytes.slice_ref(page.0), origin);
-                    root.keys = Some(id);
+                    self.add_leaf(id, element.offset + offset, &bytes.slice_ref(page.0));
+                    root.top_of_keys = Some(id);
                 }
                 (b"lease", Some(Bucket::Inline(page, _))) => self.add_leases(page),
                 (b"meta", Some(Bucket::Inline(page, _))) => self.add_meta(&mut root, page),
-                // A snapshot of ours has no inline bucket, and its roots are not compared.
+                // The module `buckets` reads the rest.
                 _ => {}
             }
         }
@@ -135,124 +170,138 @@ impl Pages {
     }
 
     fn add_meta(&mut self, root: &mut Root, page: Page<'_>) {
-        for element in page.elements() {
-            let revision = Name::parse(element.value).map_or(0, |(name, _)| name.revision);
-            match element.name {
+        for Element { name, value, .. } in page.elements() {
+            let revision = Name::parse(value).map_or(0, |name| name.revision);
+            match name {
                 b"consistent_index" => {
-                    root.applied = element.value.first_chunk().copied().map(u64::from_be_bytes);
+                    root.applied_index = value.first_chunk().copied().map(u64::from_be_bytes);
                 }
-                b"finishedCompactRev" => root.finished = revision,
-                b"scheduledCompactRev" => {}
-                _ => continue,
+                b"finishedCompactRev" => root.finished_compaction = revision,
+                b"scheduledCompactRev" => self.compacted = self.compacted.max(revision),
+                _ => {}
             }
-            self.compacted = self.compacted.max(revision);
         }
+        self.compacted = self.compacted.max(root.finished_compaction);
     }
 
-    /// `start` is the offset of these bytes in the page.
-    fn add_leaf(&mut self, id: u64, start: usize, bytes: &Bytes, origin: Origin) {
-        let (page, before) = (Page(bytes), self.records.len());
-        let mut end = 0;
-        let found = page.elements().map_while(|element| {
-            let (name, is_deletion) = Name::parse(element.name).filter(|_| !element.is_bucket)?;
-            let stored = KeyValue::decode(bytes.slice_ref(element.value)).ok()?;
-            // `--bump-revision` leaves a record without a key.
-            let is_bare = is_deletion || element.value.is_empty();
-            let is_valid = stored.modified == if is_bare { 0 } else { name.revision };
-            let offset = id * self.page_size + (start + element.offset) as u64;
-            end = element.offset + element.value.len();
-            let record = Record {
-                revision: name.revision,
-                position: name.position,
-                mark: Mark::of(&stored.key, (!is_bare).then_some(&stored.value)),
-                origin,
-                offset,
-                length: u32::try_from(element.value.len()).ok()?,
-                has_lease: stored.lease != 0,
-                is_inner: true,
-                is_split: offset % BLOCK + element.value.len() as u64 > BLOCK,
-            };
-            (is_valid && stored.encoded_len() == element.value.len()).then_some(record)
-        });
-        self.records.extend(found);
-        // bbolt clears the rest of a page, so a last block that ends otherwise is not this page's.
-        let is_padded = bytes.get(end..).is_some_and(|rest| rest.iter().all(|it| *it == 0));
-        if self.records.len() - before == page.count() && !is_padded {
-            self.records.pop_if(|it| it.is_split && page.count() > 0);
+    /// Adds a leaf if it has records. An inline one starts at `offset` in the page `id`.
+    fn add_leaf(&mut self, id: u64, offset: usize, bytes: &Bytes) {
+        let page = Page(bytes);
+        let start = id * self.page_size + offset as u64;
+        let parse = |element| parse_record(element, bytes, start, self.origin);
+        let mut records = Vec::from_iter(page.elements().map_while(parse));
+        // bbolt clears the rest of a page, so a last block that ends otherwise was not written.
+        if records.len() == page.count() && !ends_with_zeros(page) {
+            records.pop_if(|last| last.spans_blocks);
         }
-        let own = self.records.get_mut(before..).unwrap_or_default();
-        let is_whole = own.len() == page.count();
-        let (Some(first), Some(last)) =
-            (own.first().map(Record::name), own.last().map(Record::name))
-        else {
-            return;
-        };
+        let Some(first) = records.first().map(Record::name) else { return };
+        let last = records.last().map_or(first, Record::name);
         // Only a compaction leaves a gap between neighbours.
-        let pairs = own.iter().zip(own.iter().skip(1));
-        let gaps = pairs.filter(|(a, b)| b.revision > a.revision + 1).map(|(_, b)| b.revision - 1);
-        self.compacted = gaps.fold(self.compacted, i64::max);
-        own.iter_mut().for_each(|it| it.is_inner = first < it.name() && it.name() < last);
-        self.leaves.push(Leaf { id, first, last, is_whole });
+        for (record, next) in records.iter().zip(records.iter().skip(1)) {
+            if next.revision > record.revision + 1 {
+                self.compacted = self.compacted.max(next.revision - 1);
+            }
+        }
+        for record in &mut records {
+            record.has_both_neighbours = first < record.name() && record.name() < last;
+        }
+        self.leaves.push(Leaf { id, first, last, is_whole: records.len() == page.count() });
+        self.records.append(&mut records);
     }
 
     fn add_leases(&mut self, page: Page<'_>) {
-        let leases = page.elements().map_while(|element| {
+        let ttls = page.elements().map_while(|element| {
             let id = i64::from_be_bytes(element.name.try_into().ok()?);
-            Lease::decode(element.value).ok().filter(|it| it.id == id).map(|it| (id, it.ttl))
+            let lease = Lease::decode(element.value).ok()?;
+            (lease.id == id).then_some((id, lease.ttl))
         });
-        self.leases.extend(leases);
-    }
-
-    pub(crate) fn has_data(&self) -> bool {
-        !self.records.is_empty()
-    }
-
-    /// The highest name that any page knows of.
-    pub(crate) fn highest(&self) -> Name {
-        let of_branches = self.branches.iter().filter_map(|it| Some(it.children.last()?.0));
-        of_branches.chain(self.records.last().map(Record::name)).max().unwrap_or_default()
-    }
-
-    /// The copies of the records with this revision.
-    pub(crate) fn at(&self, revision: i64) -> &[Record] {
-        let from = |revision| self.records.partition_point(|it| it.revision < revision);
-        self.records.get(from(revision)..from(revision + 1)).unwrap_or_default()
-    }
-
-    /// The first revision after this one that has a record.
-    pub(crate) fn after(&self, revision: i64) -> Option<i64> {
-        let next = self.records.partition_point(|it| it.revision <= revision);
-        self.records.get(next).map(|it| it.revision)
-    }
-
-    /// A revision in which the files differ, unless they agree in more. etcd writes some wrong
-    /// records when it starts on damaged data.
-    pub(crate) fn first_conflict_with(&self, other: &Self) -> Option<i64> {
-        let (mut first, mut balance) = (None, 0_i64);
-        for record in &other.records {
-            let own = self.at(record.revision);
-            let own = own.get(own.partition_point(|it| it.position < record.position)..)?;
-            let mut same = own.iter().take_while(|it| it.position == record.position).peekable();
-            if same.peek().is_some() {
-                let agrees = same.any(|it| it.mark == record.mark);
-                balance += if agrees { 1 } else { -1 };
-                first = first.or((!agrees).then_some(record.revision));
-            }
-        }
-        first.filter(|_| balance <= 0)
+        self.lease_ttls.extend(ttls);
     }
 }
 
-/// Without a meta page, it is the size for which most pages bear their own number.
+/// Visits each page with its ID and its overflow, in one pass through the file.
+fn for_each_page(
+    mut file: &File,
+    page_size: u64,
+    mut visit: impl FnMut(u64, Bytes),
+) -> io::Result<()> {
+    struct Unfinished {
+        id: u64,
+        bytes: Vec<u8>,
+        length: u64,
+    }
+
+    file.rewind()?;
+    let mut input = BufReader::with_capacity(1 << 20, file);
+    let mut unfinished = None::<Unfinished>;
+    let mut block = Vec::new();
+    for id in 0.. {
+        block.clear();
+        if (&mut input).take(page_size).read_to_end(&mut block)? == 0 {
+            break;
+        }
+        // A header also ends the page before it, whose overflow was freed and has been reused.
+        let has_header = Page(&block).has_id(id);
+        let has_ended =
+            |page: &mut Unfinished| has_header || page.bytes.len() as u64 >= page.length;
+        if let Some(page) = unfinished.take_if(has_ended) {
+            visit(page.id, page.bytes.into());
+        }
+        if has_header {
+            let length = (Page(&block).span() * page_size).min(LARGEST_PAGE);
+            unfinished = Some(Unfinished { id, bytes: block.clone(), length });
+        } else if let Some(page) = &mut unfinished {
+            page.bytes.extend_from_slice(&block);
+        }
+    }
+    if let Some(page) = unfinished {
+        visit(page.id, page.bytes.into());
+    }
+    Ok(())
+}
+
+/// The record that an element is, unless it is damaged. `leaf` is at `start` in the file.
+fn parse_record(element: Element<'_>, leaf: &Bytes, start: u64, origin: Origin) -> Option<Record> {
+    let (name, suffix) = Name::parse_with_suffix(element.name)?;
+    let content = KeyValue::decode(leaf.slice_ref(element.value)).ok()?;
+    let length = element.value.len();
+    // A put repeats its revision. A tombstone and the empty record of a revision bump do not.
+    let is_put = suffix == Suffix::None && length > 0;
+    let expected_revision = if is_put { name.revision } else { 0 };
+    if element.is_bucket || content.modified != expected_revision || content.encoded_len() != length
+    {
+        return None;
+    }
+    let offset = start + element.offset as u64;
+    Some(Record {
+        revision: name.revision,
+        sub_revision: name.sub_revision,
+        digest: content.digest(),
+        origin,
+        offset,
+        length: u32::try_from(length).ok()?,
+        has_lease: content.lease != 0,
+        has_both_neighbours: false,
+        spans_blocks: offset % BLOCK + length as u64 > BLOCK,
+    })
+}
+
+fn ends_with_zeros(leaf: Page<'_>) -> bool {
+    let end = leaf.elements().last().map_or(0, |last| last.offset + last.value.len());
+    leaf.0.get(end..).is_some_and(|rest| rest.iter().all(|byte| *byte == 0))
+}
+
+/// The page size that a meta page states, or else the one with which most pages have their own ID.
 fn page_size(file: &File) -> u64 {
-    let stated =
-        page::size_and_root(file).map(|(size, _)| size).filter(|it| PAGE_SIZES.contains(it));
-    let matches = |size: &u64| {
-        let has_id = |id: &u64| {
-            let mut header = [0; 16];
-            file.read_exact_at(&mut header, id * size).is_ok() && Page(&header).has_id(*id)
-        };
-        (1..4096).filter(has_id).count()
+    if let Some((stated, _)) = page::size_and_root(file)
+        && PAGE_SIZES.contains(&stated)
+    {
+        return stated;
+    }
+    let has_own_id = |id: u64, size: u64| {
+        let mut header = [0; 16];
+        file.read_exact_at(&mut header, id * size).is_ok() && Page(&header).has_id(id)
     };
-    stated.or_else(|| PAGE_SIZES.into_iter().max_by_key(matches)).unwrap_or(BLOCK)
+    let matches = |size: &u64| (1..4096).filter(|id| has_own_id(*id, *size)).count();
+    PAGE_SIZES.into_iter().max_by_key(matches).unwrap_or(BLOCK)
 }

@@ -1,145 +1,166 @@
 //! Writes a keyspace as a snapshot that is compacted at its revision.
+//!
+//! The snapshot has the current record of each key, the leases of those keys, and the small buckets
+//! without alarms. It is written under a temporary name, and renamed once it is durable.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::db::Writer;
 use prost::Message as _;
-use prost::encoding::{DecodeContext, decode_key, skip_field};
-use serde::de::IgnoredAny;
-use tempfile::NamedTempFile;
 
-use crate::buckets::{Content, Small};
+use crate::buckets::{Buckets, Content, mark_compacted};
 use crate::error::{Error, at};
-use crate::record::{KeyValue, Name, decode, show};
-use crate::replay::Replay;
+use crate::evidence::Evidence;
+use crate::keyspace::Keyspace;
+use crate::log::Log;
+use crate::record::{Name, Suffix};
+use crate::replay::Outcome;
 use crate::report::{Doubt, Report};
 use crate::scan::Lease;
+use crate::value::is_well_formed;
 
 /// The TTL of a lease whose record is lost, which is that of Kubernetes's Events. Without a record
 /// its keys would never expire.
 const UNKNOWN_TTL: i64 = 3600;
 
-/// A file that is removed unless it is completed.
+/// The place for a new snapshot.
 pub(crate) struct Output {
     path: PathBuf,
     dir: PathBuf,
 }
 
 impl Output {
-    pub(crate) fn create(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn new(path: &Path) -> Result<Self, Error> {
         if path.exists() {
             return Err(Error::Exists(path.to_owned()));
         }
-        let dir = path.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
+        let dir = path.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
         Ok(Self { path: path.to_owned(), dir: dir.to_owned() })
     }
 
+    /// A temporary file without a name, on the snapshot's file system.
     pub(crate) fn scratch_file(&self) -> Result<File, Error> {
         tempfile::tempfile_in(&self.dir).map_err(at(&self.dir))
     }
 
+    /// The caller adds to the report what it knows of a backup and of other voters.
     pub(crate) fn write(
-        self,
-        replay: Replay<'_>,
-        small: &Small,
-        leases: &[&HashMap<i64, i64>],
+        &self,
+        outcome: Outcome<'_>,
+        evidence: &Evidence<'_>,
     ) -> Result<Report, Error> {
-        let written = || {
-            // The next attempt replaces what an interrupted one has left.
-            let partial = self.path.with_added_extension("part");
-            let mut options = File::options();
-            let file = options.read(true).write(true).create(true).truncate(true).open(&partial)?;
-            let file = NamedTempFile::from_parts(file, tempfile::TempPath::try_from_path(partial)?);
-            let report =
-                snapshot(Writer::new(file.as_file().try_clone()?)?, replay, small, leases)?;
-            file.persist(&self.path)?;
-            File::open(&self.dir)?.sync_all().map(|()| report)
-        };
-        written().map_err(at(&self.path))
+        if evidence.has_lost_users() {
+            return Err(Error::UsersLost);
+        }
+        self.write_atomically(outcome, evidence).map_err(at(&self.path))
+    }
+
+    fn write_atomically(
+        &self,
+        outcome: Outcome<'_>,
+        evidence: &Evidence<'_>,
+    ) -> io::Result<Report> {
+        let temporary = tempfile::Builder::new().suffix(".part").tempfile_in(&self.dir)?;
+        let out = Writer::new(temporary.as_file().try_clone()?)?;
+        let report = write_snapshot(out, outcome, evidence)?;
+        temporary.persist_noclobber(&self.path)?;
+        File::open(&self.dir)?.sync_all()?;
+        Ok(report)
     }
 }
 
-fn snapshot(
+fn write_snapshot(
     mut out: Writer,
-    Replay { source, keys, from_log, mut doubts, .. }: Replay<'_>,
-    small: &Small,
-    ttls: &[&HashMap<i64, i64>],
+    outcome: Outcome<'_>,
+    evidence: &Evidence<'_>,
 ) -> io::Result<Report> {
-    let (mut leases, mut torn) = (BTreeMap::new(), Vec::new());
-    let (mut count, mut last) = (0, Name::default());
-    for record in keys.records() {
-        let bytes = keys.files.bytes(record)?;
-        let stored = decode(bytes.clone())?;
-        if record.is_split && !is_framed(&stored) {
-            torn.push(show(&stored.key));
-            continue;
-        }
-        if stored.lease != 0 {
-            let (id, ttl) = (stored.lease, ttls.iter().find_map(|it| it.get(&stored.lease)));
-            let lease = Lease { id, ttl: ttl.copied().unwrap_or(UNKNOWN_TTL) };
-            leases.insert(id.to_be_bytes().to_vec(), lease.encode_to_vec());
-        }
-        // The records of two histories may have one name.
-        last = record.name().max(Name { position: last.position.saturating_add(1), ..last });
-        out.put(&last.encode(record.mark.is_deletion() && record.length > 0), &bytes)?;
-        count += u64::from(!record.mark.is_deletion());
+    let Outcome { source, keys, mut doubts, log } = outcome;
+    let written = write_keys(&mut out, &keys)?;
+    write_small_buckets(&mut out, &evidence.buckets, keys.revision)?;
+    write_leases(&mut out, &written.leases, &evidence.log)?;
+    let (bytes, _digest) = out.finish()?;
+    if !written.torn.is_empty() {
+        doubts.push(Doubt::Torn { keys: written.torn });
     }
-    out.end_bucket(b"key")?;
-    for (name, mut content) in small.all().chain([(&b"lease"[..], leases)]) {
-        match name {
-            b"alarm" => content.clear(),
-            b"meta" => complete_meta(&mut content, keys.revision),
-            _ => {}
-        }
-        content.iter().try_for_each(|(name, value)| out.put(name, value))?;
-        out.end_bucket(name)?;
-    }
-    let (bytes, _) = out.finish()?;
-    doubts.extend((!torn.is_empty()).then_some(Doubt::Torn { keys: torn }));
-    let (complete, revision) = (doubts.is_empty(), keys.revision);
     Ok(Report {
-        complete,
-        revision,
-        keys: count,
+        complete: doubts.is_empty(),
+        revision: keys.revision,
+        keys: written.count,
         bytes,
         source,
-        revisions_from_log: from_log,
+        revisions_from_log: log.revisions_without_record,
         doubts,
+        backup: None,
+        other_voters: 0,
     })
 }
 
-pub(crate) fn complete_meta(meta: &mut Content, revision: i64) {
-    for name in [&b"scheduledCompactRev"[..], b"finishedCompactRev"] {
-        meta.insert(name.to_owned(), Name::first_of(revision).encode(false));
-    }
-    // etcd tells the version of its data by this. It replaces the content when it starts.
-    meta.entry(b"confState".into()).or_insert_with(|| b"{}".into());
+#[derive(Default)]
+struct WrittenKeys {
+    count: u64,
+    leases: BTreeSet<i64>,
+    /// The keys that were left out. One torn object would make every list of its resource fail.
+    torn: Vec<String>,
 }
 
-/// Values have no checksum, but those of Kubernetes have a structure that most damage breaks.
-pub(crate) fn is_framed(KeyValue { key, value, .. }: &KeyValue) -> bool {
-    match value.strip_prefix(b"k8s\0") {
-        _ if !key.starts_with(b"/registry/") => true,
-        // The second field of the envelope is the object.
-        Some(envelope) => {
-            let mut objects = etcd_operator_etcd::db::field(envelope, 2).into_iter();
-            is_message(envelope) && objects.all(is_message)
+fn write_keys(out: &mut Writer, keys: &Keyspace<'_>) -> io::Result<WrittenKeys> {
+    let mut written = WrittenKeys::default();
+    let mut name = Name::default();
+    // etcdutl takes the last record for the revision, so that stays even if it is a deletion.
+    for record in keys.records().chain(keys.final_deletion()) {
+        let content = keys.files.read(record)?;
+        if record.spans_blocks && !is_well_formed(&content) {
+            written.torn.push(content.printable_key());
+            continue;
         }
-        None if value.starts_with(b"{") => serde_json::from_slice::<IgnoredAny>(value).is_ok(),
-        None => true,
+        // The records of two histories may have one name, but names must ascend.
+        let next_free = Name { sub_revision: name.sub_revision.saturating_add(1), ..name };
+        name = record.name().max(next_free);
+        let is_tombstone = record.is_deletion() && !record.is_revision_bump();
+        let suffix = if is_tombstone { Suffix::Tombstone } else { Suffix::None };
+        out.put(&name.encode(suffix), &content.encode_to_vec())?;
+        if !record.is_deletion() {
+            written.count += 1;
+        }
+        if content.lease != 0 {
+            written.leases.insert(content.lease);
+        }
     }
+    out.end_bucket(b"key")?;
+    Ok(written)
 }
 
-fn is_message(mut bytes: &[u8]) -> bool {
-    while !bytes.is_empty() {
-        let field = decode_key(&mut bytes)
-            .and_then(|(tag, kind)| skip_field(kind, tag, &mut bytes, DecodeContext::default()));
-        if field.is_err() {
-            return false;
+fn write_small_buckets(out: &mut Writer, buckets: &Buckets, revision: i64) -> io::Result<()> {
+    for (name, mut content) in buckets.all() {
+        match name {
+            b"alarm" => content.clear(),
+            b"meta" => {
+                mark_compacted(&mut content, revision);
+                // etcd tells the version of its data by this entry, and replaces it when it starts.
+                content.entry(b"confState".into()).or_insert_with(|| b"{}".into());
+            }
+            _ => {}
         }
+        write_bucket(out, name, &content)?;
     }
-    true
+    Ok(())
+}
+
+fn write_leases(out: &mut Writer, ids: &BTreeSet<i64>, log: &Log<'_>) -> io::Result<()> {
+    let mut content = Content::new();
+    for &id in ids {
+        let ttl = log.leases.ttls.get(&id).copied().unwrap_or(UNKNOWN_TTL);
+        content.insert(id.to_be_bytes().into(), Lease { id, ttl }.encode_to_vec());
+    }
+    write_bucket(out, b"lease", &content)
+}
+
+pub(crate) fn write_bucket(out: &mut Writer, bucket: &[u8], content: &Content) -> io::Result<()> {
+    for (name, value) in content {
+        out.put(name, value)?;
+    }
+    out.end_bucket(bucket)
 }

@@ -1,0 +1,212 @@
+//! Decides what a backup may add to a member's files.
+//!
+//! A restore by hand keeps the cluster ID, and uses revisions again. Say that a backup ends at revision
+//! 26, and the cluster is then restored to 6 and written up to 16. The backup seems to be ahead, and
+//! has none of the last ten writes. So the member's files are salvaged alone first, and the backup
+//! replaces that result only if [`compare`] finds one history, and if nothing gets worse.
+
+mod compare;
+
+use std::fs::File;
+use std::path::Path;
+
+use etcd_operator_etcd::db::{Db, DbError};
+use etcd_operator_etcd::overlap::Relation;
+use etcd_operator_etcd::wal::Entries;
+
+use self::compare::Comparison;
+use crate::error::Error;
+use crate::evidence::Evidence;
+use crate::log::Start;
+use crate::member::Member;
+use crate::replay::{self, Outcome};
+use crate::report::{BackupUse, Doubt, Report};
+use crate::scan::Pages;
+use crate::tree::Forest;
+use crate::write::Output;
+
+/// Verifies and scans a plain snapshot.
+pub(crate) fn open(path: &Path) -> Result<(File, Pages), DbError> {
+    let in_use = Db::open(path)?.verified_pages()?;
+    let file = File::open(path)?;
+    let pages = Pages::of_backup(&file, &in_use)?;
+    Ok((file, pages))
+}
+
+/// Writes the best that the member's files and the backup give.
+pub(crate) fn salvage(member: Member<'_>, pages: &Pages, output: &Output) -> Result<Report, Error> {
+    let backup = Forest::of(pages);
+    let Evidence { files, database, .. } = member.evidence;
+
+    let no_pages = Pages::default();
+    let no_database = Forest::of(&no_pages);
+    let no_log = Entries::default();
+    let alone =
+        Attempt::run(&backup, Evidence::read(files, &no_database, &no_log, Some(&backup))?)?;
+    let log = member.evidence.log.entries;
+    let joined = Attempt::run(&backup, Evidence::read(files, database, log, Some(&backup))?)?;
+
+    let comparison =
+        Comparison::of(&member, &pages.records, &alone.outcome.keys, &joined.outcome.log);
+    let candidates = Candidates { member, alone, joined, comparison };
+    let relation = candidates.relation();
+    let best = candidates.choose(&relation)?;
+    Ok(Report { backup: Some(relation), ..output.write(best.outcome, &best.evidence)? })
+}
+
+/// A possible result, with the files from which its small buckets and its leases are taken.
+struct Attempt<'a> {
+    outcome: Outcome<'a>,
+    evidence: Evidence<'a>,
+}
+
+impl<'a> Attempt<'a> {
+    fn run(start: &Forest<'a>, evidence: Evidence<'a>) -> Result<Self, Error> {
+        Ok(Self { outcome: replay::from_file(start, &evidence)?, evidence })
+    }
+}
+
+struct Candidates<'a> {
+    member: Member<'a>,
+    /// The backup by itself.
+    alone: Attempt<'a>,
+    /// The backup, continued with the member's files as if they were of one history.
+    joined: Attempt<'a>,
+    comparison: Comparison,
+}
+
+impl<'a> Candidates<'a> {
+    fn backup_revision(&self) -> i64 {
+        self.alone.outcome.keys.revision
+    }
+
+    fn relation(&self) -> BackupUse {
+        let revision = self.backup_revision();
+        match self.comparison.overlap.relation(revision) {
+            Relation::Continues => BackupUse::Continued { revision },
+            Relation::Unknown if self.is_backup_ahead() => BackupUse::Ahead { revision },
+            Relation::Unknown => BackupUse::Unknown { revision },
+            Relation::Diverged { revision: at } => match self.comparison.first_from_log {
+                Some(shared) if shared < at && self.may_be_uncommitted(at) => {
+                    BackupUse::Ahead { revision }
+                }
+                Some(shared) if shared < at => BackupUse::Newer { revision, at },
+                Some(_) | None => BackupUse::Diverged { revision, at },
+            },
+        }
+    }
+
+    /// A higher revision and equal content are not enough: a backup has both if the member was just
+    /// restored to an earlier moment of it. The backup must have a write of the member's own log.
+    fn is_backup_ahead(&self) -> bool {
+        let is_of_this_log = self.comparison.first_from_log.is_some();
+        // Without a log that cannot be told, and every result is partial.
+        let continues_database =
+            self.member.evidence.log.is_missing() && self.is_equal_at(self.member.revision());
+        self.backup_revision() > self.member.revision() && (is_of_this_log || continues_database)
+    }
+
+    fn is_equal_at(&self, revision: i64) -> bool {
+        self.comparison.overlap.relation(revision) == Relation::Continues
+    }
+
+    /// Whether the member's version of a revision may be a proposal that another leader has replaced.
+    fn may_be_uncommitted(&self, revision: i64) -> bool {
+        let first = self.member.outcome.as_ref().and_then(|outcome| outcome.log.first_uncommitted);
+        self.member.other_voters > 0 && first.is_some_and(|first| first <= revision)
+    }
+
+    fn choose(self, relation: &BackupUse) -> Result<Attempt<'a>, Error> {
+        match *relation {
+            BackupUse::Continued { .. } if self.is_joined_no_worse() => Ok(self.joined),
+            BackupUse::Ahead { .. } => Ok(self.backup_that_is_ahead()),
+            BackupUse::Newer { revision, .. } => {
+                self.without_joining(Some(Doubt::BackupMayBeNewer { revision }))
+            }
+            BackupUse::Unknown { revision } if self.may_member_lag() => {
+                self.without_joining(Some(Doubt::BackupMayBeNewer { revision }))
+            }
+            BackupUse::Continued { .. }
+            | BackupUse::Diverged { .. }
+            | BackupUse::Unknown { .. }
+            | BackupUse::Unusable { .. } => self.without_joining(None),
+        }
+    }
+
+    /// In a tie the backup wins, because it has a checksum and the database has none.
+    fn is_joined_no_worse(&self) -> bool {
+        let joined = &self.joined.outcome;
+        match &self.member.outcome {
+            None => true,
+            Some(_) if self.member.evidence.has_lost_users() => true,
+            Some(own) if own.is_complete() => {
+                joined.is_complete() && joined.keys.revision == own.keys.revision
+            }
+            Some(own) => {
+                let reaches_as_far = joined.keys.revision >= own.keys.revision;
+                let knows_as_much = joined.known_revisions() >= own.known_revisions();
+                joined.is_complete() || reaches_as_far && knows_as_much
+            }
+        }
+    }
+
+    /// Whether a backup of an unknown history may have later writes. An only voter does not lag, so if
+    /// it was restored, a higher revision is from before that.
+    fn may_member_lag(&self) -> bool {
+        let is_restored_only_voter =
+            self.member.evidence.log.start == Start::Restore && self.member.other_voters == 0;
+        self.backup_revision() > self.member.revision() && !is_restored_only_voter
+    }
+
+    /// The backup's keys, which are complete if the log has nothing later. The small buckets are the
+    /// member's, because a continuous backup does not record changes to them.
+    fn backup_that_is_ahead(self) -> Attempt<'a> {
+        let mut doubts = Vec::new();
+        if !self.log_ends_within_backup() {
+            doubts.push(self.log_not_replayed());
+        }
+        doubts.extend(self.joined.evidence.authentication_doubt());
+        Attempt {
+            outcome: Outcome { doubts, ..self.alone.outcome },
+            evidence: self.joined.evidence,
+        }
+    }
+
+    fn log_ends_within_backup(&self) -> bool {
+        let ends_with_equal_write = |outcome: &Outcome<'_>| {
+            let is_log_in_doubt = |doubt: &Doubt| matches!(doubt, Doubt::LogNotReplayed { .. });
+            !outcome.doubts.iter().any(is_log_in_doubt)
+                && outcome.log.ends_at.is_some_and(|end| self.is_equal_at(end))
+        };
+        self.member.complete().is_some()
+            || self.member.outcome.iter().chain([&self.joined.outcome]).any(ends_with_equal_write)
+    }
+
+    /// The member's own result, with an added doubt. If it has none, the backup is all there is.
+    fn without_joining(mut self, doubt: Option<Doubt>) -> Result<Attempt<'a>, Error> {
+        if !self.member.evidence.has_lost_users()
+            && let Some(mut outcome) = self.member.outcome
+        {
+            outcome.doubts.extend(doubt);
+            return Ok(Attempt { outcome, evidence: self.member.evidence });
+        }
+        let has_users = self.alone.evidence.buckets.can_authenticate();
+        if self.member.evidence.requires_authentication() && !has_users {
+            return Err(Error::UsersLost);
+        }
+        self.alone.outcome.doubts = vec![self.log_not_replayed()];
+        Ok(self.alone)
+    }
+
+    fn log_not_replayed(&self) -> Doubt {
+        let revision = self.backup_revision();
+        let why = if self.member.evidence.log.is_missing() {
+            "the log is missing".to_owned()
+        } else {
+            format!(
+                "nothing shows which of the log's entries follow the backup's revision {revision}"
+            )
+        };
+        Doubt::LogNotReplayed { why }
+    }
+}

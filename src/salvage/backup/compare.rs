@@ -1,0 +1,161 @@
+//! Compares a backup with a member's files, wherever they overlap.
+//!
+//! There are three kinds of evidence, and [`Overlap`] draws the conclusion from them:
+//!
+//! - Records with the same name must be equal.
+//! - An entry of the log must write what the backup has for that revision.
+//! - The keyspaces must fit even if both are compacted. If the one at revision 46 has a key that was
+//!   last written at 9, the one at revision 26 must have that key from 9 too.
+
+use std::collections::HashMap;
+
+use etcd_operator_etcd::overlap::Overlap;
+
+use crate::keyspace::Keyspace;
+use crate::member::Member;
+use crate::record::{Digest, Name, Origin, Record};
+use crate::replay::LogFindings;
+
+#[derive(Default)]
+pub(super) struct Comparison {
+    pub(super) overlap: Overlap,
+    /// The first revision of the backup that the member's log is known to have written. A restore
+    /// starts a new log, so such a backup was not taken before the member's last restore.
+    pub(super) first_from_log: Option<i64>,
+}
+
+impl Comparison {
+    /// `records` and `keys` are the backup's. `log` is from the replay of the member's log on it.
+    pub(super) fn of(
+        member: &Member<'_>,
+        records: &[Record],
+        keys: &Keyspace<'_>,
+        log: &LogFindings,
+    ) -> Self {
+        let mut comparison = Self::default();
+        comparison.compare_records(&MemberRecords::of(member), records);
+        comparison.compare_log(member, log);
+        if let Some(outcome) = member.complete() {
+            comparison.compare_keyspaces(&outcome.keys, keys);
+        }
+        comparison
+    }
+
+    /// Notes the result of a comparison that was made elsewhere.
+    fn note_equal(&mut self, revision: i64) {
+        self.overlap.compare(revision, "same", "same");
+    }
+
+    fn note_different(&mut self, revision: i64) {
+        self.overlap.compare(revision, "the backup's", "the member's");
+    }
+
+    /// Goes from the newest record to the oldest.
+    fn compare_records(&mut self, member: &MemberRecords<'_>, backup: &[Record]) {
+        for saved in backup.iter().rev() {
+            let mut copies = member.named(saved.name());
+            if let Some(equal) = copies.clone().find(|copy| copy.digest == saved.digest) {
+                self.overlap.compare(saved.revision, &saved.digest, &equal.digest);
+                if member.was_written_by_log(equal) {
+                    self.first_from_log = Some(saved.revision);
+                }
+            } else if let Some(other) =
+                copies.find(|copy| !self.may_be_wrong(copy, saved, member.member))
+            {
+                self.overlap.compare(saved.revision, &saved.digest, &other.digest);
+            }
+        }
+    }
+
+    /// Whether the member's damage explains why its record differs from the backup's.
+    fn may_be_wrong(&self, own: &Record, saved: &Record, member: &Member<'_>) -> bool {
+        if own.origin == Origin::Replayed {
+            // A replay with doubts may have miscounted the revisions.
+            return member.complete().is_none();
+        }
+        let log = &member.evidence.log;
+        // An etcd that starts on damaged data applies entries again, under other revisions.
+        let has_run_on_damage = member
+            .outcome
+            .as_ref()
+            .is_some_and(|outcome| outcome.keys.uncertain.conflict.is_some());
+        if has_run_on_damage && log.has(saved) {
+            return true;
+        }
+        // A value in the database has no checksum, unless the log has it too.
+        let only_unchecked_value_differs = own.key() == saved.key() && !log.has(own);
+        let log_backs_backup = log.has(saved) || self.first_from_log.is_some();
+        only_unchecked_value_differs && (own.may_be_torn() || log_backs_backup)
+    }
+
+    fn compare_log(&mut self, member: &Member<'_>, log: &LogFindings) {
+        // A complete replay shows where the log ends. A match after that is a repeated write.
+        let end = member.complete().map_or(i64::MAX, |outcome| outcome.keys.revision);
+        let equal = log.equals_backup_at.filter(|revision| *revision <= end);
+        if let Some(revision) = equal {
+            self.note_equal(revision);
+        }
+        if let Some(revision) = log.differs_from_backup_at {
+            self.note_different(revision);
+        }
+        if member.complete().is_none() {
+            self.first_from_log = self.first_from_log.or(equal);
+        }
+    }
+
+    fn compare_keyspaces(&mut self, member: &Keyspace<'_>, backup: &Keyspace<'_>) {
+        for (earlier, later) in [(member, backup), (backup, member)] {
+            if earlier.revision > later.revision {
+                continue;
+            }
+            let is_in_earlier = |record: &Record| {
+                earlier.record(record.key()).is_some_and(|own| own.revision == record.revision)
+            };
+            let mut unchanged =
+                later.records().filter(|record| record.revision <= earlier.revision);
+            if !unchanged.all(is_in_earlier) {
+                self.note_different(earlier.revision);
+            }
+        }
+    }
+}
+
+/// The records of a member's database, and those that its log has given.
+struct MemberRecords<'a> {
+    member: &'a Member<'a>,
+    /// The records from the log, ordered by name.
+    replayed: Vec<Record>,
+    /// The first revision in which the replay made each write.
+    first_replayed: HashMap<Digest, i64>,
+}
+
+impl<'a> MemberRecords<'a> {
+    fn of(member: &'a Member<'a>) -> Self {
+        let added = member.outcome.iter().flat_map(|outcome| outcome.keys.added());
+        let mut replayed =
+            Vec::from_iter(added.filter(|record| record.origin == Origin::Replayed).copied());
+        replayed.sort_by_key(Record::name);
+        let first_replayed =
+            replayed.iter().rev().map(|record| (record.digest, record.revision)).collect();
+        Self { member, replayed, first_replayed }
+    }
+
+    fn named(&self, name: Name) -> impl Iterator<Item = &Record> + Clone {
+        let stored = &self.member.evidence.database.pages.records;
+        [&self.replayed, stored].into_iter().flat_map(move |records| {
+            let (_, rest) =
+                records.split_at(records.partition_point(|record| record.name() < name));
+            rest.iter().take_while(move |record| record.name() == name)
+        })
+    }
+
+    /// Only a put counts: two histories may well delete the same key in the same revision.
+    fn was_written_by_log(&self, record: &Record) -> bool {
+        let has_entry = match self.first_replayed.get(&record.digest) {
+            // An entry that repeats an older value has not written the older record.
+            Some(first) => *first <= record.revision,
+            None => self.member.evidence.log.writer_of(record).is_some(),
+        };
+        has_entry && !record.is_deletion()
+    }
+}

@@ -1,0 +1,38 @@
+//! Chooses among the copies of one record, which differ if some are torn.
+//!
+//! A value of 6 kB spans two blocks, and a power cut may have let only one of them reach the disk. An
+//! older page may still have the whole value, and the log's checksum can tell which copy that is.
+
+use std::io;
+
+use crate::keyspace::Keyspace;
+use crate::log::Log;
+use crate::record::{Origin, Record};
+use crate::value::is_well_formed;
+
+/// Returns the place of the best copy, and notes in the keyspace whether that may be torn.
+pub(crate) fn choose(
+    copies: &[Record],
+    keys: &mut Keyspace<'_>,
+    log: &Log<'_>,
+) -> io::Result<usize> {
+    let Some(first) = copies.first() else { return Ok(0) };
+    keys.uncertain.maybe_torn.remove(&first.key());
+    if let Some(intact) = copies.iter().position(|copy| !copy.spans_blocks || log.has(copy)) {
+        return Ok(intact);
+    }
+    let mut well_formed = Vec::new();
+    if copies.iter().any(|copy| copy.digest != first.digest) {
+        for (place, copy) in copies.iter().enumerate() {
+            if is_well_formed(&keys.files.read(copy)?) {
+                well_formed.push((place, copy.digest));
+            }
+        }
+        well_formed.dedup_by_key(|(_, digest)| *digest);
+    }
+    let differs_from_log = first.origin == Origin::Database && log.lacks(first);
+    if well_formed.len() > 1 || differs_from_log {
+        keys.uncertain.maybe_torn.insert(first.key());
+    }
+    Ok(well_formed.last().map_or(0, |(place, _)| *place))
+}

@@ -1,0 +1,75 @@
+//! The files that one attempt may use, read and indexed together.
+//!
+//! With a backup there are three such sets: the member's files, the backup, and both. Keeping them
+//! apart ensures that a backup of another history leaves no trace in the result.
+
+use std::io;
+
+use etcd_operator_etcd::wal::Entries;
+
+use crate::buckets::{Buckets, NewestRoot};
+use crate::log::{Log, Start};
+use crate::record::{Files, Record};
+use crate::report::Doubt;
+use crate::tree::Forest;
+
+pub(crate) struct Evidence<'a> {
+    pub(crate) files: &'a Files,
+    /// It has no pages if the database is missing.
+    pub(crate) database: &'a Forest<'a>,
+    pub(crate) backup: Option<&'a Forest<'a>>,
+    pub(crate) buckets: Buckets,
+    pub(crate) log: Log<'a>,
+}
+
+impl<'a> Evidence<'a> {
+    pub(crate) fn read(
+        files: &'a Files,
+        database: &'a Forest<'a>,
+        entries: &'a Entries,
+        backup: Option<&'a Forest<'a>>,
+    ) -> io::Result<Self> {
+        // The database comes first, because its small buckets are the newer ones.
+        let mut sources = vec![database.pages];
+        sources.extend(backup.map(|backup| backup.pages));
+        let newest = match Start::of(entries) {
+            Start::Restore => NewestRoot::ByMetaPage,
+            Start::Bootstrap | Start::Truncated => NewestRoot::ByIndex,
+        };
+        let buckets = Buckets::read(files, &sources, newest);
+        let log = Log::index(entries, &buckets, &sources)?;
+        Ok(Self { files, database, backup, buckets, log })
+    }
+
+    /// The files that have records, the more reliable one first.
+    pub(crate) fn forests(&self) -> impl Iterator<Item = &'a Forest<'a>> {
+        self.backup.into_iter().chain([self.database])
+    }
+
+    /// All copies of the records with this revision, in any file.
+    pub(crate) fn records_at(&self, revision: i64) -> impl Iterator<Item = &'a Record> {
+        self.forests().flat_map(move |forest| forest.pages.records_at(revision))
+    }
+
+    /// Whether a result must have authentication. Lost buckets must not turn it off.
+    pub(crate) fn requires_authentication(&self) -> bool {
+        let may_have_been_enabled = self.buckets.get(b"auth").is_none() && self.log.auth.has_users;
+        self.buckets.is_auth_enabled() || self.log.auth.is_enabled || may_have_been_enabled
+    }
+
+    pub(crate) fn has_lost_users(&self) -> bool {
+        self.requires_authentication() && !self.buckets.can_authenticate()
+    }
+
+    /// Changes to users and roles are not replayed.
+    pub(crate) fn authentication_doubt(&self) -> Option<Doubt> {
+        let why = match self.buckets.get(b"auth") {
+            Some(_) if self.log.auth.last_change > self.buckets.applied_index() => {
+                "the last changes to users and roles are lost"
+            }
+            None if self.log.is_missing() => "it is off now, and may have been on",
+            Some(_) | None => return None,
+        };
+        Some(Doubt::Authentication { why: why.into() })
+    }
+}

@@ -1,0 +1,60 @@
+//! Salvages a member's database and log, without any backup.
+//!
+//! The replay starts from the database. If that leaves a doubt and the cluster is so young that the
+//! log still has its first entry, the log is replayed on an empty keyspace instead.
+
+use std::io;
+use std::path::Path;
+
+use etcd_operator_etcd::wal;
+
+use crate::buckets;
+use crate::evidence::Evidence;
+use crate::log::Start;
+use crate::replay::{self, Outcome};
+
+/// What a member's own files give.
+pub(crate) struct Member<'a> {
+    pub(crate) evidence: Evidence<'a>,
+    /// It is `None` if there is no keyspace from which to start.
+    pub(crate) outcome: Option<Outcome<'a>>,
+    pub(crate) other_voters: usize,
+}
+
+impl<'a> Member<'a> {
+    pub(crate) fn salvage(evidence: Evidence<'a>, wal_dir: &Path) -> io::Result<Self> {
+        let mut outcome = None;
+        if !evidence.database.pages.records.is_empty() {
+            outcome = Some(replay::from_file(evidence.database, &evidence)?);
+        }
+        let is_complete = outcome.as_ref().is_some_and(Outcome::is_complete);
+        if !is_complete && evidence.log.start == Start::Bootstrap {
+            let from_log = replay::from_bootstrap(&evidence)?;
+            // A new log that etcd has started on an old database does not lead to that one's keys.
+            if from_log.is_complete() || outcome.is_none() && from_log.keys.revision > 1 {
+                outcome = Some(from_log);
+            }
+        }
+        let other_voters = voters(&evidence, wal_dir).saturating_sub(1);
+        Ok(Self { evidence, outcome, other_voters })
+    }
+
+    /// The outcome, if nothing about it is in doubt.
+    pub(crate) fn complete(&self) -> Option<&Outcome<'a>> {
+        self.outcome.as_ref().filter(|outcome| outcome.is_complete())
+    }
+
+    /// The last revision that the files are known to have.
+    pub(crate) fn revision(&self) -> i64 {
+        self.outcome.as_ref().map_or(0, |outcome| outcome.keys.revision)
+    }
+}
+
+/// The most voters that the cluster may have had at the end, by the log or else by the database.
+fn voters(evidence: &Evidence<'_>, wal_dir: &Path) -> usize {
+    let logged = wal::history(wal_dir).unwrap_or_default().voters;
+    logged.iter().map(|voters| voters.len()).max().unwrap_or_else(|| {
+        let stored = evidence.buckets.get(b"members").map(buckets::members).unwrap_or_default();
+        stored.iter().filter(|member| !member.is_learner).count()
+    })
+}

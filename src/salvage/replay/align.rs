@@ -1,0 +1,187 @@
+//! Finds the log entry that comes after a keyspace's current revision.
+//!
+//! The best evidence is content: if revision 12 is `b=1` and only entry 40 puts that, entry 41 comes
+//! next. A root page names an index too, but a stale one may point to the tree of another commit. So
+//! the index is the last resort, and counts only if the entries before it fit.
+
+use std::io;
+
+use super::deletion::{self, LastPut};
+use crate::evaluate::changes_of;
+use crate::evidence::Evidence;
+use crate::keyspace::Keyspace;
+use crate::log::{Log, Position, Start};
+use crate::record::{Origin, Record};
+use crate::scan::Pages;
+
+#[derive(Clone, Copy)]
+pub(super) struct Alignment {
+    /// The first entry that the keyspace does not contain.
+    pub(super) next: Position,
+    pub(super) certainty: Certainty,
+    /// The revision of the record that was matched, if that is the backup's.
+    pub(super) backup_revision: Option<i64>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Certainty {
+    /// The record may be older than the log, and the entry a later write of the same value.
+    Guessed,
+    /// The log is older than the record, or the record's file has applied the entry.
+    Anchored,
+    /// A later entry has written exactly the records that a file has.
+    Confirmed,
+}
+
+pub(super) fn find(
+    keys: &mut Keyspace<'_>,
+    evidence: &Evidence<'_>,
+) -> io::Result<Option<Alignment>> {
+    if let Some(alignment) = by_content(keys, evidence) {
+        return Ok(Some(alignment));
+    }
+    if let Some(alignment) = after_deletions(keys, evidence)? {
+        return Ok(Some(alignment));
+    }
+    if let Some(alignment) = before_first_write(keys, evidence)? {
+        return Ok(Some(alignment));
+    }
+    by_applied_index(keys.revision, evidence)
+}
+
+fn by_content(keys: &Keyspace<'_>, evidence: &Evidence<'_>) -> Option<Alignment> {
+    let can_match = |record: &&Record| match keys.record(record.key()) {
+        // A copy that is torn, or of another history, may have been passed over.
+        Some(current) => current.digest == record.digest,
+        // An equal deletion is only a good guess, which will do if the result is partial anyway.
+        None => record.is_deletion() && !keys.uncertain.holes.is_empty(),
+    };
+    evidence.records_at(keys.revision).filter(can_match).find_map(|record| {
+        let writer = evidence.log.writer_of(record)?;
+        Some(Alignment {
+            next: writer + 1,
+            certainty: certainty(writer, keys.revision, evidence),
+            backup_revision: (record.origin == Origin::Backup).then_some(record.revision),
+        })
+    })
+}
+
+/// Aligns a revision that has only deletions. That is costly, so it is tried only where the records
+/// end, and at the end of a backup, which must be compared with the log.
+fn after_deletions(
+    keys: &mut Keyspace<'_>,
+    evidence: &Evidence<'_>,
+) -> io::Result<Option<Alignment>> {
+    let revision = keys.revision;
+    let ends_backup = evidence.backup.is_some_and(|backup| backup.highest.revision == revision);
+    let has_next = evidence.records_at(revision + 1).next().is_some();
+    if has_next && !ends_backup || !keys.uncertain.holes.is_empty() || evidence.log.is_missing() {
+        return Ok(None);
+    }
+    let Some(newest) = keys.records().last().filter(|newest| newest.revision < revision) else {
+        return Ok(None);
+    };
+    let Some(position) = evidence.log.writer_of(newest) else { return Ok(None) };
+    let last_put = LastPut { position, revision: newest.revision };
+    Ok(deletion::find_writer(last_put, keys, evidence)?.map(|writer| Alignment {
+        next: writer + 1,
+        certainty: certainty(last_put.position, last_put.revision, evidence),
+        backup_revision: ends_backup.then_some(revision),
+    }))
+}
+
+/// Aligns a database to which the log has not written yet, as just after a restore. No content can
+/// match then. Instead, none of the entries that the database has applied may write anything.
+fn before_first_write(
+    keys: &mut Keyspace<'_>,
+    evidence: &Evidence<'_>,
+) -> io::Result<Option<Alignment>> {
+    let Evidence { database, log, .. } = evidence;
+    let is_at_end = keys.revision == database.highest.revision.max(database.pages.compacted);
+    if !is_at_end || log.starts_before(keys.revision + 1) {
+        return Ok(None);
+    }
+    let root = database.pages.current_root().filter(|root| database.leads_to_newest_record(root));
+    let Some(applied) = root.and_then(|root| root.applied_index) else { return Ok(None) };
+    let next = log.position_after(applied);
+    let log_continues_database = match next.checked_sub(1) {
+        Some(previous) => log.index_at(previous) == Some(applied),
+        None => log.index_at(next).is_some_and(|first| first - 1 == applied),
+    };
+    if !log_continues_database {
+        return Ok(None);
+    }
+    for position in 0..next {
+        let request = log.request(position)?;
+        if log.has_gap_before(position) || !changes_of(&request, position, keys, log)?.is_empty() {
+            return Ok(None);
+        }
+    }
+    Ok(Some(Alignment { next, certainty: Certainty::Anchored, backup_revision: None }))
+}
+
+/// Aligns the newest record of the database by the index in a root page that leads to it.
+fn by_applied_index(revision: i64, evidence: &Evidence<'_>) -> io::Result<Option<Alignment>> {
+    let Evidence { database, log, .. } = evidence;
+    let Some(newest) = database.pages.records.last().filter(|last| last.revision == revision)
+    else {
+        return Ok(None);
+    };
+    let roots = database.pages.roots.iter().filter(|root| database.leads_to_newest_record(root));
+    let indexes = roots.filter_map(|root| root.applied_index);
+    let limit = index_since_restore(evidence).unwrap_or(u64::MAX);
+    let Some(applied) = indexes.filter(|index| *index <= limit).max() else { return Ok(None) };
+    let next = log.position_after(applied);
+    if !may_be_last_write_before(next, newest, log)? {
+        return Ok(None);
+    }
+    let certainty = certainty(next - 1, revision, evidence);
+    Ok(Some(Alignment { next, certainty, backup_revision: None }))
+}
+
+/// Whether the last write before a position may have been that of this record.
+fn may_be_last_write_before(end: Position, record: &Record, log: &Log<'_>) -> io::Result<bool> {
+    for position in (0..end).rev() {
+        let request = log.request(position)?;
+        let writes = request.op().possible_writes();
+        // A range and a revocation do not name the keys that they delete.
+        let deletes = request.revoke.is_some() || writes.iter().any(|write| write.is_deletion());
+        if writes.contains(&record.digest) || deletes && record.is_deletion() {
+            return Ok(true);
+        }
+        if writes.iter().any(|write| !write.is_deletion()) || log.has_gap_before(position) {
+            break;
+        }
+    }
+    Ok(false)
+}
+
+/// How certain it is that the keyspace at `revision` contains the entry at `position`.
+fn certainty(position: Position, revision: i64, evidence: &Evidence<'_>) -> Certainty {
+    let log = &evidence.log;
+    let was_applied = log.index_at(position) <= applied_index_of_file_with(revision, evidence);
+    if log.starts_before(revision) || was_applied {
+        Certainty::Anchored
+    } else {
+        Certainty::Guessed
+    }
+}
+
+fn applied_index_of_file_with(revision: i64, evidence: &Evidence<'_>) -> Option<u64> {
+    let has_revision = |pages: &&Pages| !pages.records_at(revision).is_empty();
+    if evidence.log.start == Start::Restore {
+        // A backup's index may be one of the log before the restore.
+        return index_since_restore(evidence).filter(|_| has_revision(&evidence.database.pages));
+    }
+    let pages = evidence.forests().map(|forest| forest.pages).find(has_revision)?;
+    pages.roots.iter().filter_map(|root| root.applied_index).max()
+}
+
+/// The applied index of a restored database. Its stale root pages may be from before the restore,
+/// and have higher indexes, which are those of another log.
+fn index_since_restore(evidence: &Evidence<'_>) -> Option<u64> {
+    if evidence.log.start != Start::Restore {
+        return None;
+    }
+    evidence.database.pages.current_root()?.applied_index
+}
