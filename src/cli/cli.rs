@@ -16,6 +16,7 @@ use etcd_operator_install::kubeadm::release::{self, ReleaseArgs};
 use etcd_operator_install::{self as install, InstallArgs, UninstallArgs};
 use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
 use etcd_operator_plugin::{self as plugin, KubectlArgs};
+use etcd_operator_recover::RecoverArgs;
 
 use crate::completion::CompletionFlags;
 use crate::crds::CrdsFlags;
@@ -24,7 +25,6 @@ use crate::flags::{
     AgentFlags, ControllerFlags, DrillFlags, ImageCheckFlags, KeeperFlags, RehearsalFlags,
 };
 use crate::pivot::PivotArgs;
-use crate::recover::RecoverArgs;
 use crate::relay::RelayArgs;
 use crate::settings;
 use crate::snapshot::SnapshotArgs;
@@ -117,6 +117,9 @@ pub enum Command {
     Snapshot(SnapshotArgs),
     /// Rebuild the operator's cluster from a member, damaged data or a backup.
     ///
+    /// Without a subcommand, shows the sources on this node, proposes the best, asks, rebuilds the
+    /// cluster, and restarts this node's API server. If it is interrupted, run it again.
+    ///
     /// Run this on a node while the Kubernetes API is down. While that is up, use `kubectl etcd restore`.
     Recover(RecoverArgs),
     /// Inspect, back up, restore and undo; the same as `kubectl etcd`.
@@ -164,7 +167,7 @@ impl Command {
             Self::Pivot(args) => crate::pivot::main(args),
             Self::Relay(args) => crate::relay::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),
-            Self::Recover(args) => crate::recover::main(args),
+            Self::Recover(args) => etcd_operator_recover::main(args),
             Self::Ctl(args) => plugin::main(args),
             Self::Crds(flags) => flags.run(),
             Self::Completion(flags) => flags.print(Cli::command(), "etcd-operator"),

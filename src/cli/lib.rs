@@ -8,7 +8,6 @@ pub mod doctor;
 mod etcdctl;
 pub mod flags;
 pub mod pivot;
-pub mod recover;
 pub mod relay;
 mod settings;
 pub mod snapshot;

@@ -33,7 +33,7 @@ fn grouped(command: Command, groups: &[Group]) -> Command {
     let mut text = String::from_iter(groups.iter().map(section));
     let is_grouped = |name: &&str| groups.iter().any(|(_, names)| names.contains(name));
     let names = command.get_subcommands().map(Command::get_name);
-    let rest = Vec::from_iter(names.filter(|it| !is_grouped(it)));
+    let rest = Vec::from_iter(names.filter(|name| !is_grouped(name)));
     if !rest.is_empty() {
         text += &format!("Run by the operator's pods:\n  {}\n\n", rest.join(", "));
     }
@@ -45,22 +45,23 @@ fn grouped(command: Command, groups: &[Group]) -> Command {
 
 /// `path` is the command as users type it.
 fn with_examples(command: Command, path: &str, examples: &str) -> Command {
-    if command.has_subcommands() {
-        return command.mut_subcommands(|it| {
-            let path = format!("{path} {}", it.get_name());
-            with_examples(it, &path, examples)
-        });
-    }
+    let command = command.mut_subcommands(|subcommand| {
+        let path = format!("{path} {}", subcommand.get_name());
+        with_examples(subcommand, &path, examples)
+    });
     let is_own = |example: &&str| {
         let line = example.lines().nth(1).unwrap_or_default().trim_start_matches("sudo ");
-        line.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+        let Some(rest) = line.strip_prefix(path) else { return false };
+        let names_subcommand = rest.split(' ').any(|word| command.find_subcommand(word).is_some());
+        (rest.is_empty() || rest.starts_with(' ')) && !names_subcommand
     };
     let own = examples.trim_end().split("\n\n").filter(is_own).flat_map(str::lines);
     let lines = String::from_iter(own.map(|line| format!("\n  {line}")));
     if lines.is_empty() {
         return command;
     }
-    let codes = command.get_after_long_help().map(|it| format!("\n\n{it}")).unwrap_or_default();
+    let codes =
+        command.get_after_long_help().map(|codes| format!("\n\n{codes}")).unwrap_or_default();
     let examples = format!("Examples:{lines}");
     command.after_long_help(format!("{examples}{codes}")).after_help(examples)
 }

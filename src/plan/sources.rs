@@ -41,6 +41,9 @@ pub enum Kind {
 pub enum History {
     /// It is of an abandoned history or of another cluster, and is never chosen.
     Other,
+    /// It has writes of the member's log, and others that contradict it. Either may be the newer
+    /// history, whatever their revisions are.
+    Forked,
     /// There is no evidence either way.
     Unproven,
     /// It is the member's own data, or is shown to be of the same history.
@@ -90,7 +93,7 @@ pub enum Loss {
     OtherMembers,
     /// Those after the end of the source.
     LaterWrites,
-    /// Those of a source that reaches further, but is unavailable or of an unproven history.
+    /// Those of a source that may be newer, but is unavailable or of an unproven history.
     UnusedSource,
     /// Those of the keys that are in doubt.
     KeysInDoubt,
@@ -149,8 +152,13 @@ fn losses(chosen: &Source, sources: &[Source], others: Others) -> Vec<Loss> {
         Condition::Verified => losses.push(Loss::LaterWrites),
         Condition::Partial | Condition::Unavailable => losses.push(Loss::KeysInDoubt),
     }
-    let may_have_more =
-        |source: &Source| source.history != History::Other && source.revision > chosen.revision;
+    let may_have_more = |source: &Source| match source.history {
+        History::Other => false,
+        History::Forked => source != chosen,
+        History::Unproven | History::Current | History::Successor => {
+            source.revision > chosen.revision
+        }
+    };
     if others == Others::HaveMore || sources.iter().any(may_have_more) {
         losses.push(Loss::UnusedSource);
     }
@@ -189,7 +197,7 @@ impl fmt::Display for Loss {
             Self::OtherMembers => "acknowledged writes may be missing that only other members have",
             Self::LaterWrites => "any writes after the end of this source will be lost",
             Self::UnusedSource => {
-                "another source reaches further, but cannot be read here or is not shown to be of \
+                "another source may be newer, but cannot be read here or is not shown to be of \
                  the same history"
             }
             Self::KeysInDoubt => "the result is partial",

@@ -102,13 +102,17 @@ pub fn others(own: &Report, reports: &[Report]) -> Result<Others, Verdict> {
     }
 }
 
-/// Whether neither the node's log nor its keeper knows of another member.
+/// Whether the node's member is the only voter. If its log cannot be trusted to say so, the keeper
+/// must know of no other member either.
 #[must_use]
 pub fn is_only_member(report: &Report) -> bool {
-    let own_data = report.data.iter().filter(|data| data.is_own);
-    let mut voters = own_data.flat_map(|data| &data.voters).flatten();
-    voters.all(|voter| *voter == report.member_id)
-        && report.endpoints.iter().all(|endpoint| *endpoint == report.own_endpoint)
+    let own = report.data.iter().find(|data| data.is_own);
+    let mut voters = own.into_iter().flat_map(|data| &data.voters).flatten();
+    let is_log_certain = own.is_some_and(|data| {
+        !data.voters.is_empty() && data.suspect.is_empty() && data.commit <= data.last_index
+    });
+    let knows_no_other = report.endpoints.iter().all(|endpoint| *endpoint == report.own_endpoint);
+    voters.all(|voter| *voter == report.member_id) && (is_log_certain || knows_no_other)
 }
 
 /// The readable logs of the newest lineage, the most recent first. Of equal logs, those with intact

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::{Db, DbError};
-use etcd_operator_etcd::wal;
+use etcd_operator_etcd::{damage, wal};
 use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
-use etcd_operator_node::files::read;
+use etcd_operator_node::files::{read, stamp};
 use etcd_operator_node::host::has_address;
 use etcd_operator_node::peers::{self, ExpectedCluster};
 use etcd_operator_node::recover::retired;
@@ -68,6 +68,15 @@ pub async fn collect(target: &Target) -> Result<Report, RecoverError> {
     let own_name = order.as_ref().map(|order| order.member_name.as_str());
     report.data = data_dirs(&paths, own_name, state.required_index.as_ref(), &report)?;
     Ok(report)
+}
+
+/// Whether the member of the keeper's last order serves with a quorum.
+pub async fn has_quorum(paths: &Paths, state: &State) -> bool {
+    let Some(order) = state.last_order.as_deref() else { return false };
+    let Some(owner) = identity::newest(order, state) else { return false };
+    let expected = ExpectedCluster::new(owner.cluster, Some(owner.member), state);
+    let endpoints = [order.etcd.client_url.clone()];
+    peers::member_list(&paths.pki(), &endpoints, &expected, QUERY_TIMEOUT).await.is_ok()
 }
 
 /// The member's IP address, if this machine does not have it. etcd cannot listen then, even with
@@ -169,17 +178,21 @@ fn member_names(paths: &Paths, own_name: Option<&str>) -> Result<Vec<String>, Re
 }
 
 fn data_dir(paths: &Paths, name: &str) -> Data {
-    let (mut data, dir) = (Data::default(), paths.member(name));
+    let mut data = Data::default();
+    let dir = paths.member(name);
+    let wal_dir = dir.join("member/wal");
     match etcd_operator_node::disk::classify(paths, name) {
         Ok(wal::DataDir::Empty) => data.problem = "it is empty".into(),
-        Ok(wal::DataDir::Damaged(damage)) => data.problem = damage.to_string(),
-        Ok(wal::DataDir::Intact(owner)) => {
-            data.cluster_id = owner.cluster.to_string();
-            data.member_id = owner.member.to_string();
-            if let Err(error) = add_log(&mut data, &dir.join("member/wal")) {
+        Ok(wal::DataDir::Damaged(damage)) => {
+            // The log of a lost database still counts in a comparison.
+            let _ = add_log(&mut data, &wal_dir);
+            data.problem = damage.to_string();
+        }
+        Ok(wal::DataDir::Intact(_)) => {
+            if let Err(error) = add_log(&mut data, &wal_dir) {
                 data.problem = error.to_string();
             }
-            add_revision(&mut data, &dir.join(DB_FILE));
+            add_database(&mut data, &dir);
         }
         Err(error) => data.problem = format!("it cannot be read: {error}"),
     }
@@ -188,7 +201,11 @@ fn data_dir(paths: &Paths, name: &str) -> Data {
 }
 
 fn add_log(data: &mut Data, wal_dir: &Path) -> Result<(), wal::WalError> {
-    let (position, history) = (wal::position(wal_dir)?, wal::history(wal_dir)?);
+    let owner = wal::owner(wal_dir)?;
+    data.cluster_id = owner.cluster.to_string();
+    data.member_id = owner.member.to_string();
+    let position = wal::position(wal_dir)?;
+    let history = wal::history(wal_dir)?;
     data.last_term = position.last_term;
     data.last_index = position.last_index;
     data.commit = position.commit;
@@ -206,19 +223,21 @@ fn add_log(data: &mut Data, wal_dir: &Path) -> Result<(), wal::WalError> {
     Ok(())
 }
 
-/// A database that cannot be opened is unusable. One whose revision cannot be read is only suspect.
-fn add_revision(data: &mut Data, db_file: &Path) {
-    match Db::open(db_file) {
-        Ok(mut db) => match db.verify_revisions().and_then(|()| db.revision()) {
-            Ok(revision) => data.revision = revision,
-            Err(error @ DbError::MissingRevision { .. }) => {
-                data.problem = format!("its database {error}");
-            }
-            Err(DbError::Busy) => {}
-            Err(error) if data.suspect.is_empty() => data.suspect = format!("its database {error}"),
-            Err(_) => {}
-        },
-        Err(error) if data.problem.is_empty() => data.problem = format!("its database {error}"),
-        Err(_) => {}
+/// Reads the whole database, because etcd may panic on any damaged page, or serve what is left.
+fn add_database(data: &mut Data, dir: &Path) {
+    let file = dir.join(DB_FILE);
+    let before = stamp(&file);
+    let verified = Db::open(&file).and_then(|mut db| {
+        data.revision = db.revision()?;
+        db.verify()
+    });
+    let problem = match verified {
+        Ok(()) => damage::of_log(dir, &dir.join("member/wal")),
+        Err(DbError::Busy) => None,
+        Err(error) => Some(format!("its database {error}")),
+    };
+    // The pages that a running etcd rewrites meanwhile only look damaged.
+    if data.problem.is_empty() && stamp(&file) == before {
+        data.problem = problem.unwrap_or_default();
     }
 }

@@ -5,14 +5,17 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use etcd_operator_agent::WrongBackup;
 use etcd_operator_backup::UnpackError;
+use etcd_operator_backup::datastore::WrongBackup;
 use etcd_operator_command::links::{ADDRESSES_CHANGED, ALL_MACHINES_LOST, DAMAGED_DATA};
+use etcd_operator_etcd::db::DbError;
 use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::control_plane::{ApiServerError, StillRunning};
 use etcd_operator_node::disk::ArchiveError;
 use etcd_operator_node::files::ReadError;
 use etcd_operator_node::recover::BackupVersionError;
 use etcd_operator_pki::PkiError;
+use etcd_operator_plan::sources::Loss;
 
 use crate::secret::SecretError;
 
@@ -43,17 +46,14 @@ pub enum RecoverError {
     NewerReport { path: PathBuf, format: u32, newest: u32 },
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-
-    #[error(transparent)]
-    Snapshot(Box<dyn std::error::Error + Send + Sync>),
-    #[error(transparent)]
-    Salvage(#[from] etcd_operator_salvage::Error),
     #[error(
-        "the result is partial, and nothing was changed. Try another node or a backup, or run this \
-         again with --accept-partial. In that case stop kube-controller-manager first, because it \
-         deletes the objects whose owner is lost; see {DAMAGED_DATA}"
+        "the operator has no member on this node: {0} has none. If it runs this cluster's etcd, use \
+         a node that had a member, or check --operator-root. For any other etcd, run \
+         `etcd-operator doctor`, which names the repair"
     )]
-    Partial,
+    NotManaged(PathBuf),
+    #[error("name one of this node's clusters: {}", .0.join(", or "))]
+    WhichCluster(Vec<String>),
 
     // Preconditions.
     #[error(
@@ -95,8 +95,23 @@ pub enum RecoverError {
          there to another disk, and delete no data or backup before the cluster is back"
     )]
     NoSpace { dir: PathBuf, free_mib: u64, needed_mib: u64 },
-    #[error("a recovery is already in progress on this node ({0}); see `recover status`")]
+    #[error(
+        "a recovery is already in progress on this node ({0}); follow it with `recover resume`"
+    )]
     InProgress(String),
+    #[error("another `recover` command is running on this node; wait for it, or end it")]
+    OtherCommand,
+    #[error(
+        "the cluster has already been recovered on another node, in lineage {lineage}; run only \
+         `recover retire` here. If that node is lost too, add --recovered-node-is-lost"
+    )]
+    RecoveredElsewhere { lineage: u64 },
+    #[error("the kubelet is not running, and nothing was changed; start it, and run this again")]
+    NoKubelet,
+    #[error(
+        "the member's log has grown since it was read, and nothing was changed; run this again"
+    )]
+    LogChanged,
     #[error(transparent)]
     Archive(#[from] ArchiveError),
     #[error(transparent)]
@@ -104,21 +119,32 @@ pub enum RecoverError {
 
     // The source of the data.
     #[error(
-        "this node has no data to recover from: {0}. Recover on a node that has, or if none has, \
-         from a backup with `recover from-snapshot`"
+        "this node has no data to recover from: {0}. `recover` without a subcommand tries damaged \
+         data and this node's backups too. If that finds nothing, run it on another node, or name a \
+         backup to `recover from-snapshot`"
     )]
     NoData(String),
     #[error("cannot recover from this node: {0}")]
     NotSurvivor(String),
+    #[error("nothing was changed{}", describe_losses(.0))]
+    NoConsent(Vec<Loss>),
+    #[error("nothing was changed; answer y, or pass --yes")]
+    Declined,
+    #[error(transparent)]
+    Salvage(#[from] etcd_operator_salvage::Error),
     #[error(
-        "acknowledged writes may be missing on this node; pass the other nodes' reports with \
-         --report, or accept the loss with --may-lose-writes"
+        "the database in {name} {source}. Its digest is right, so it was damaged before it was saved; \
+         use another backup, or see what `etcd-operator snapshot salvage` recovers"
     )]
-    MayLoseWrites,
+    Unsound { name: String, source: DbError },
+    #[error("the directory has no backup that can be restored")]
+    EmptyBackup,
+    #[error("--backup {path} cannot be read: {why}. Correct that, or leave it out")]
+    UnreadableBackup { path: PathBuf, why: String },
     #[error("{0}; get a new presigned URL, or copy the backup to this node")]
     Download(#[source] etcd_operator_backup::Error),
     #[error(transparent)]
-    History(etcd_operator_backup::Error),
+    History(#[from] etcd_operator_backup::Error),
     #[error(transparent)]
     Unpack(#[from] UnpackError),
     #[error(transparent)]
@@ -135,8 +161,15 @@ pub enum RecoverError {
     NotPickedUp { timeout: Duration, note: String },
     #[error("the keeper has just started the recovery; see `recover status`")]
     PickedUpLate,
-    #[error("nothing was changed; the old data is still in place")]
-    Failed,
+    #[error("{0}; nothing was changed, and the old data is still in place")]
+    Failed(String),
+    #[error("kube-controller-manager's {0}, and no data was changed; run this again as root")]
+    ControllerManager(#[from] StillRunning),
+    #[error(
+        "etcd is recovered, but {0}. `etcd-operator doctor` looks for the cause; then run this \
+         command again, which does not rebuild the cluster a second time"
+    )]
+    ApiServer(#[from] ApiServerError),
     #[error(
         "the new data is in place, but etcd is not serving after {minutes} min. Check its log \
          (crictl logs), and do not start any other node until `recover status` shows that it is \
@@ -176,7 +209,7 @@ pub enum RecoverError {
     KubeadmCertificates,
     #[error(
         "kubeadm's own pod runs this node's member; stop it by moving etcd.yaml out of the static \
-         pod directory, and recover on a node that is adopted, or with etcd's own tools"
+         pod directory, and recover on a node that is adopted, or run `etcd-operator doctor` here"
     )]
     NotAdopted,
     #[error("{db}: {source}. Pass the CA's key with --ca-key; the cluster's installer has it")]
@@ -191,6 +224,28 @@ pub enum RecoverError {
     WriteCertificate { path: PathBuf, source: io::Error },
     #[error(transparent)]
     Pki(#[from] PkiError),
+}
+
+/// One line for each loss, with the way to avoid or accept it.
+fn describe_losses(losses: &[Loss]) -> String {
+    let accept = "or accept the loss with --may-lose-writes";
+    let describe = |loss: &Loss| {
+        let step = match loss {
+            Loss::OtherMembers => format!("pass the other nodes' reports with --report, {accept}"),
+            Loss::LaterWrites => format!("look for a newer source on the other nodes, {accept}"),
+            Loss::UnusedSource => format!(
+                "correct what is reported about it, or name that backup to `recover from-snapshot`, \
+                 {accept}"
+            ),
+            Loss::KeysInDoubt => format!(
+                "try another node or a backup, or add --accept-partial. In that case stop \
+                 kube-controller-manager first, because it deletes the objects whose owner is lost; \
+                 see {DAMAGED_DATA}"
+            ),
+        };
+        format!("\n  {loss}; {step}")
+    };
+    losses.iter().map(describe).collect()
 }
 
 impl RecoverError {

@@ -1,10 +1,23 @@
-//! What `etcd-operator recover` reads and checks on a node while the Kubernetes API is down. The
-//! keeper carries the recovery out.
+//! `etcd-operator recover`: recovery on a node while the Kubernetes API is down. It needs no agent.
+//!
+//! The `commands` that rebuild a cluster all take the steps in `rebuild.rs`: `collect` inspects the
+//! node, `preconditions` refuses, [`sources`] evaluates the data at hand, `request` hands the best
+//! to the keeper, and `follow` waits for it. `control_plane` then restarts the API server.
 
-pub mod certificates;
-pub mod collect;
+mod certificates;
+mod collect;
+mod commands;
+mod console;
+mod control_plane;
 pub mod error;
-pub mod preconditions;
-pub mod report;
+mod follow;
+mod mode;
+mod preconditions;
+mod rebuild;
+mod report;
+mod request;
 pub mod secret;
+pub mod sources;
 pub mod target;
+
+pub use commands::{RecoverArgs, main};

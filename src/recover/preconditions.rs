@@ -5,8 +5,10 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::contract::Paths;
+use etcd_operator_node::disk::LOG_RESERVE;
 use etcd_operator_types::inspection::{Report, problem_summary};
 use etcd_operator_types::url::strict_address;
+use futures::future::try_join_all;
 
 use crate::collect::missing_address;
 use crate::error::RecoverError;
@@ -43,7 +45,8 @@ pub async fn check_others_gone(
     gone: &[String],
 ) -> Result<(), RecoverError> {
     check_others_stopped(paths, report).await?;
-    let voters = report.own().and_then(|own| own.voters.iter().map(Vec::len).max()).unwrap_or(0);
+    let own = report.data.iter().find(|data| data.is_own && !report.removed);
+    let voters = own.and_then(|own| own.voters.iter().map(Vec::len).max()).unwrap_or(0);
     check_all_listed(report, gone, voters)
 }
 
@@ -75,14 +78,17 @@ async fn running_elsewhere(
     report: &Report,
 ) -> Result<Vec<(String, String)>, RecoverError> {
     let tls = Tls::read(&paths.pki()).map_err(RecoverError::file(&paths.pki()))?;
-    let mut running = Vec::new();
-    for endpoint in report.endpoints.iter().filter(|endpoint| **endpoint != report.own_endpoint) {
-        let client = EtcdClient::new(endpoint, &tls).await?;
-        if let Ok(status) = client.status(QUERY_TIMEOUT).await {
-            running.push((endpoint.clone(), status.cluster_id.to_string()));
-        }
-    }
-    Ok(running)
+    let ask = async |endpoint: &String| -> Result<_, RecoverError> {
+        let status = EtcdClient::new(endpoint, &tls).await?.status(QUERY_TIMEOUT).await.ok();
+        Ok(status.map(|status| (endpoint.clone(), status.cluster_id.to_string())))
+    };
+    let answers = try_join_all(other_endpoints(report).map(ask)).await?;
+    Ok(answers.into_iter().flatten().collect())
+}
+
+/// The last known client URLs of the other members.
+pub fn other_endpoints(report: &Report) -> impl Iterator<Item = &String> {
+    report.endpoints.iter().filter(|endpoint| **endpoint != report.own_endpoint)
 }
 
 /// Checks that the administrator has listed every other member, as an IP, as `IP:port` or as a URL.
@@ -106,7 +112,7 @@ fn check_all_listed(report: &Report, gone: &[String], voters: usize) -> Result<(
         .map(|gone| {
             address(gone)
                 .filter(|_| is_colocated(gone))
-                .map_or_else(|| ip(gone), |it| it.to_string())
+                .map_or_else(|| ip(gone), |address| address.to_string())
         })
         .filter(|gone| *gone != own)
         .collect();
@@ -125,13 +131,13 @@ fn check_all_listed(report: &Report, gone: &[String], voters: usize) -> Result<(
     Ok(())
 }
 
-/// Checks that the data disk can hold [`DB_COPIES`] copies of a database of this size.
+/// Checks that the data disk can hold [`DB_COPIES`] copies of a database of this size, and a new log.
 pub fn check_space(paths: &Paths, db_bytes: u64) -> Result<(), RecoverError> {
     let stat = rustix::fs::statvfs(&paths.data)
         .map_err(std::io::Error::from)
         .map_err(RecoverError::file(&paths.data))?;
     let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    let needed = db_bytes.saturating_mul(DB_COPIES);
+    let needed = db_bytes.saturating_mul(DB_COPIES).saturating_add(LOG_RESERVE);
     if free < needed {
         return Err(RecoverError::NoSpace {
             dir: paths.data.clone(),
@@ -165,6 +171,16 @@ mod tests {
                 && why.contains("addresses-changed.md"),
             "{why}"
         );
+    }
+
+    #[test]
+    fn a_database_of_which_only_one_copy_fits_is_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::of(dir.path().into(), dir.path().into());
+        let disk = rustix::fs::statvfs(dir.path()).unwrap();
+        check_space(&paths, 0).unwrap();
+        let refused = check_space(&paths, disk.f_blocks * disk.f_frsize / 2);
+        assert!(matches!(refused, Err(RecoverError::NoSpace { .. })), "{refused:?}");
     }
 
     #[test]

@@ -4,18 +4,23 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_node::contract::{Paths, State};
+use etcd_operator_node::control_plane::children;
 use etcd_operator_node::files::read;
 
+use crate::error::RecoverError;
+
+const DEFAULT_CLUSTER: &str = "kube-etcd";
+const DEFAULT_NAMESPACE: &str = "kube-system";
 const DATA_ROOT: &str = "/var/lib/etcd";
 
 /// Selects the cluster and its directories on this node.
-#[derive(Args)]
+#[derive(Args, Clone)]
 pub struct Target {
     /// Name of the EtcdCluster.
-    #[arg(long, default_value = "kube-etcd", value_name = "NAME")]
+    #[arg(long, default_value = DEFAULT_CLUSTER, value_name = "NAME")]
     pub cluster: String,
     /// Namespace of the EtcdCluster.
-    #[arg(short, long, default_value = "kube-system")]
+    #[arg(short, long, default_value = DEFAULT_NAMESPACE)]
     pub namespace: String,
     /// Name of this node. Default: its host name.
     #[arg(long, value_name = "NAME")]
@@ -34,6 +39,46 @@ pub struct Target {
 }
 
 impl Target {
+    /// The selected cluster if the node has it. Otherwise a flag that has its default matches any
+    /// cluster, and the node must have exactly one that matches.
+    pub(crate) fn discover(&self) -> Result<Self, RecoverError> {
+        if self.has_member()? {
+            return Ok(self.clone());
+        }
+        let all = self.clusters_on_node()?;
+        let matching = Vec::from_iter(all.iter().filter(|found| {
+            [DEFAULT_CLUSTER, &found.cluster].contains(&self.cluster.as_str())
+                && [DEFAULT_NAMESPACE, &found.namespace].contains(&self.namespace.as_str())
+        }));
+        let flags = |found: &Self| format!("-n {} --cluster {}", found.namespace, found.cluster);
+        match matching[..] {
+            [only] => Ok(only.clone()),
+            _ if all.is_empty() => Err(RecoverError::NotManaged(self.operator_root.clone())),
+            _ => Err(RecoverError::WhichCluster(all.iter().map(flags).collect())),
+        }
+    }
+
+    fn clusters_on_node(&self) -> Result<Vec<Self>, RecoverError> {
+        let name = |dir: &Path| dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let mut all = Vec::new();
+        for namespace in children(&self.operator_root) {
+            for cluster in children(&namespace).into_iter().filter(|entry| entry.is_dir()) {
+                let found =
+                    Self { namespace: name(&namespace), cluster: name(&cluster), ..self.clone() };
+                if found.has_member()? {
+                    all.push(found);
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    /// A node that was released, or has only a relay, has the cluster's directory without these files.
+    fn has_member(&self) -> Result<bool, RecoverError> {
+        let exists = |file: PathBuf| file.try_exists().map_err(RecoverError::file(&file));
+        Ok(exists(self.paths().state())? || exists(self.paths().order())?)
+    }
+
     /// The cluster's directories.
     pub fn paths(&self) -> Paths {
         let found =
@@ -70,10 +115,14 @@ mod tests {
     fn only_a_moved_disk_is_read_elsewhere_than_its_adopted_node_recorded() {
         let root = tempfile::tempdir().unwrap();
         let paths = |node: Option<&str>, data_root: &str| {
-            let (cluster, namespace) = ("kube-etcd".into(), "kube-system".into());
-            let (operator_root, data_root) = (root.path().into(), data_root.into());
-            Target { cluster, namespace, node: node.map(Into::into), operator_root, data_root }
-                .paths()
+            let target = Target {
+                cluster: DEFAULT_CLUSTER.into(),
+                namespace: DEFAULT_NAMESPACE.into(),
+                node: node.map(Into::into),
+                operator_root: root.path().into(),
+                data_root: data_root.into(),
+            };
+            target.paths()
         };
         std::fs::create_dir_all(paths(None, DATA_ROOT).dir).unwrap();
         std::fs::write(paths(None, DATA_ROOT).kubeadm_flag(), "/data/etcd").unwrap();

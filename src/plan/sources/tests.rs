@@ -1,5 +1,5 @@
 use super::Condition::{Complete, Partial, Unavailable, Verified};
-use super::History::{Current, Other, Successor, Unproven};
+use super::History::{Current, Forked, Other, Successor, Unproven};
 use super::Kind::{Backup, BackupAndLog, Member, Salvage};
 use super::Loss::{KeysInDoubt, LaterWrites, OtherMembers, UnusedSource};
 use super::*;
@@ -26,6 +26,7 @@ fn the_better_of_two_sources_wins_in_either_order() {
         (own(Salvage, Partial, 5), backup(Other, 90), &[KeysInDoubt]),
         (member, backup(Unproven, 90), &[UnusedSource]),
         (member, backup(Unproven, 40), &[]),
+        (member, backup(Forked, 40), &[UnusedSource]),
         (backup(Successor, 90), member, &[LaterWrites]),
         // Within one history the revision counts, whatever a clock said.
         (backup(Current, 51), member, &[LaterWrites]),

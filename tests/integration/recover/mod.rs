@@ -1,4 +1,8 @@
 //! `etcd-operator recover` on the data of real etcd members.
 
+mod guided;
+mod harness;
 mod inspect;
 mod on_node;
+mod refusals;
+mod sources;

@@ -5,31 +5,15 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
-use etcd_operator_agent::has_cluster;
+use etcd_operator_backup::datastore::has_cluster;
 use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_node::{ARCHIVE_LIMIT, clock};
 use etcd_operator_pki::{is_due, names};
 use etcd_operator_types::KeeperPhase;
 
+use super::harness::recover;
 use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
-
-/// Runs `recover` on a node and returns its output, as an error if it failed.
-fn recover(node: &Node, args: &[&str]) -> Result<String, String> {
-    let root = |path: &Path| path.ancestors().nth(2).unwrap().to_owned();
-    let mut command = Command::new(crate::operator_path());
-    command.arg("recover").args(args).args(["--node", &node.name]);
-    command
-        .arg("--operator-root")
-        .arg(root(&node.paths.dir))
-        .arg("--data-root")
-        .arg(root(&node.paths.data));
-    let out = command.output().unwrap();
-    let text = String::from_utf8_lossy(&[out.stdout, out.stderr].concat()).into_owned();
-    println!("--- {}: recover {}\n{text}", node.name, args.join(" "));
-    if out.status.success() { Ok(text) } else { Err(text) }
-}
 
 fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
     recover(node, &[&["renew-certs", "--ca-key", ca_key.to_str().unwrap()], more].concat())

@@ -3,12 +3,14 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_command::output::outln;
-use etcd_operator_command::progress::Follower;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
 use etcd_operator_node::files::sync_parent;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::target::keeper_state;
+
+use crate::collect::has_quorum;
+use crate::console::Console;
+use crate::error::RecoverError;
+use crate::request;
+use crate::target::keeper_state;
 
 /// How long the keeper may take to pick up a request. It polls ten times a second, but may first
 /// have to stop etcd, which takes up to 30 s.
@@ -17,26 +19,44 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How long etcd may take to serve the new data. With 8 GiB on a slow disk it takes some minutes.
 const SERVING_TIMEOUT: Duration = Duration::from_secs(1800);
 
-/// Follows a recovery until it has finished, and prints the next steps.
-pub(super) async fn follow(paths: &Paths, recovery: &Recovery) -> Result<(), RecoverError> {
-    let finished = wait_for_keeper(paths, recovery).await?;
-    // The keeper has consumed the request and never reads it again, so a failure is harmless.
-    let _ = std::fs::remove_file(paths.recovery_request());
-    outln!("{}", describe(&finished));
-    match (finished.step, &recovery.from) {
-        (RecoveryStep::Failed, _) => Err(RecoverError::Failed),
-        (_, Source::Retire) => Ok(()),
-        _ => wait_until_serving(paths, recovery.lineage).await,
+/// The last step of every recovery.
+pub(crate) const START_OTHER_NODES: &str = "Start the other nodes, but only while they can reach \
+    this one. The controller adds new members on them, up to the size of the EtcdCluster.";
+
+/// Follows a recovery until etcd serves, or the node is retired. The request of a recovery that has
+/// failed is removed.
+pub(crate) async fn follow(
+    paths: &Paths,
+    recovery: &Recovery,
+    console: Console,
+) -> Result<(), RecoverError> {
+    let finished = wait_for_keeper(paths, recovery, console).await?;
+    if finished.step == RecoveryStep::Failed {
+        request::forget(paths);
+        return Err(RecoverError::Failed(describe(&finished)));
     }
+    console.say(describe(&finished));
+    if recovery.from == Source::Retire {
+        return Ok(());
+    }
+    wait_until_serving(paths, recovery.lineage, console).await
+}
+
+/// Prints what is left after a command that does not restart the API server.
+pub(crate) fn print_next_steps() {
+    let restart = "Restart the API server on this node, then the others: their caches hold data \
+                   from before the recovery.";
+    Console::Stdout.list("Next:", &[restart, START_OTHER_NODES]);
 }
 
 /// Prints the keeper's progress until the recovery is done or has failed.
 async fn wait_for_keeper(
     paths: &Paths,
     recovery: &Recovery,
+    console: Console,
 ) -> Result<RecoveryState, RecoverError> {
     // The timeout applies only until the keeper has picked up the request.
-    let mut follower = follower(PICKUP_TIMEOUT);
+    let mut follower = console.follower(PICKUP_TIMEOUT).every(POLL_INTERVAL);
     follower.waiting_for = "waiting for the keeper to pick up the request".into();
     loop {
         match recovery_state(paths, recovery) {
@@ -51,12 +71,6 @@ async fn wait_for_keeper(
     }
 }
 
-fn follower(timeout: Duration) -> Follower {
-    Follower::new(timeout)
-        .every(POLL_INTERVAL)
-        .printing(|elapsed, text| outln!("  {}s: {text}", elapsed.as_secs()))
-}
-
 /// The keeper's state of this recovery, once it has picked up the request.
 fn recovery_state(paths: &Paths, recovery: &Recovery) -> Option<RecoveryState> {
     keeper_state(paths)?.recovery.filter(|state| state.id == recovery.id)
@@ -64,31 +78,36 @@ fn recovery_state(paths: &Paths, recovery: &Recovery) -> Option<RecoveryState> {
 
 /// Waits until the new cluster serves and has recorded which cluster it supersedes. Until then,
 /// nothing would keep an old member from serving.
-pub(super) async fn wait_until_serving(paths: &Paths, lineage: u64) -> Result<(), RecoverError> {
-    outln!(
+pub(crate) async fn wait_until_serving(
+    paths: &Paths,
+    lineage: u64,
+    console: Console,
+) -> Result<(), RecoverError> {
+    console.say(
         "etcd is starting on the new data; keep the other nodes off until it has recorded the \
-         recovery ..."
+         recovery ...",
     );
-    let mut follower = follower(SERVING_TIMEOUT);
+    let mut follower = console.follower(SERVING_TIMEOUT).every(POLL_INTERVAL);
     follower.waiting_for = "waiting for etcd to serve the new data".into();
-    while keeper_state(paths).and_then(|state| is_recorded(&state, lineage)) != Some(true) {
+    while !is_serving(paths, lineage).await {
         if follower.has_timed_out() {
             return Err(RecoverError::NotServing { minutes: SERVING_TIMEOUT.as_secs() / 60 });
         }
         follower.pause().await;
     }
-    outln!("etcd is serving after {}s", follower.elapsed().as_secs());
-    outln!(
-        "Next:\n  1. Restart the API server on this node, then the others: their caches hold data \
-         from before the recovery.\n  2. Start the other nodes, but only while they can reach \
-         this one. The controller adds new members on them, up to the size of the EtcdCluster."
-    );
+    console.say(format!("etcd is serving after {}s", follower.elapsed().as_secs()));
     Ok(())
+}
+
+/// The keeper's state outlasts a power cut, so etcd itself is asked too.
+async fn is_serving(paths: &Paths, lineage: u64) -> bool {
+    let Some(state) = keeper_state(paths) else { return false };
+    is_recorded(&state, lineage) == Some(true) && has_quorum(paths, &state).await
 }
 
 /// Whether the recovered cluster holds the record that supersedes earlier lineages. `None` if this
 /// lineage was not started on this node.
-pub(super) fn is_recorded(state: &State, lineage: u64) -> Option<bool> {
+pub(crate) fn is_recorded(state: &State, lineage: u64) -> Option<bool> {
     let started = state.started_lineage.as_ref()?;
     (started.lineage == lineage).then_some(started.is_recorded)
 }
@@ -103,6 +122,7 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> RecoverError {
     if recovery_state(paths, recovery).is_some() {
         return RecoverError::PickedUpLate;
     }
+    let _ = std::fs::remove_dir(paths.recovery());
     let note = removed
         .err()
         .map(|error| format!(" (removing it failed: {error}; remove {})", request.display()));
@@ -110,7 +130,7 @@ async fn withdraw(paths: &Paths, recovery: &Recovery) -> RecoverError {
 }
 
 /// One line about a recovery.
-pub(super) fn describe(recovery: &RecoveryState) -> String {
+pub(crate) fn describe(recovery: &RecoveryState) -> String {
     let step = match recovery.step {
         RecoveryStep::Waiting => {
             "waiting until there has been no quorum for 10s, or three election timeouts"

@@ -1,15 +1,13 @@
-//! `etcd-operator recover`: recovery on a node while the Kubernetes API is down. It reads the
-//! node's files, queries the members, and writes a request for the keeper to carry out. It needs no
-//! agent.
+//! The command line of `etcd-operator recover`. `guided` is the command without a subcommand.
 
-mod follow;
+mod flags;
 mod from_salvage;
 mod from_snapshot;
 mod from_survivor;
+mod guided;
 mod inspect;
-mod mode;
+mod outcome;
 mod renew_certs;
-mod request;
 mod retire;
 mod status;
 
@@ -17,15 +15,19 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use etcd_operator_command::runtime::{block_on, exit_code};
-use etcd_operator_recover::error::RecoverError;
-
-use crate::snapshot::SnapshotError;
 
 /// `etcd-operator recover …`.
 #[derive(Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_long_help = "Exit codes:
+  0  The cluster is recovered, has a quorum, or would be recovered (--dry-run)
+  1  The recovery was refused or declined, or has failed
+  2  Invalid usage")]
 pub struct RecoverArgs {
     #[command(subcommand)]
-    command: RecoverCommand,
+    command: Option<RecoverCommand>,
+    #[command(flatten)]
+    guided: guided::Guided,
 }
 
 #[derive(Subcommand)]
@@ -42,7 +44,7 @@ enum RecoverCommand {
     FromSurvivor(from_survivor::FromSurvivor),
     /// Rebuild the cluster from what is left of this node's damaged data.
     ///
-    /// It joins the newest backup on this node with the member's log, and otherwise salvages the
+    /// It joins a backup of the same history with the member's log, and otherwise salvages the
     /// database. Use it when no member with intact data is left.
     FromSalvage(from_salvage::FromSalvage),
     /// Rebuild the cluster on this node from a backup or snapshot, after all data is lost.
@@ -69,7 +71,8 @@ enum RecoverCommand {
 pub fn main(args: RecoverArgs) -> ExitCode {
     // The files hold Secrets, so only their owner may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
-    match args.command {
+    let Some(command) = args.command else { return block_on(args.guided.run()) };
+    match command {
         RecoverCommand::Inspect(args) => args.run(),
         RecoverCommand::FromSurvivor(args) => block_on(args.run()),
         RecoverCommand::FromSalvage(args) => block_on(args.run()),
@@ -78,11 +81,5 @@ pub fn main(args: RecoverArgs) -> ExitCode {
         RecoverCommand::RenewCerts(args) => exit_code(args.run()),
         RecoverCommand::Resume(args) => block_on(args.run()),
         RecoverCommand::Status(args) => exit_code(args.run()),
-    }
-}
-
-impl From<SnapshotError> for RecoverError {
-    fn from(error: SnapshotError) -> Self {
-        Self::Snapshot(Box::new(error))
     }
 }

@@ -5,15 +5,17 @@ use std::path::PathBuf;
 use clap::Args;
 use etcd_operator_client::clock;
 use etcd_operator_command::output::{Format, Output, outln};
-use etcd_operator_node::contract::{Recovery, RecoveryStep, State};
+use etcd_operator_node::contract::{Recovery, RecoveryStep, Source, State};
 use etcd_operator_node::files::read;
-use etcd_operator_recover::certificates;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::target::{Target, keeper_state};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use super::follow::{describe, follow, is_recorded, wait_until_serving};
+use crate::certificates;
+use crate::console::Console;
+use crate::error::RecoverError;
+use crate::follow::{describe, follow, is_recorded, print_next_steps, wait_until_serving};
+use crate::request;
+use crate::target::{Target, keeper_state};
 
 #[derive(Args)]
 pub(super) struct Resume {
@@ -29,11 +31,19 @@ impl Resume {
         if let Some(open) = read_json::<Recovery>(paths.recovery_request())?
             && !state.consumed.contains(&open.id)
         {
-            return follow(&paths, &open).await;
+            follow(&paths, &open, Console::Stdout).await?;
+            request::forget(&paths);
+            if open.from != Source::Retire {
+                print_next_steps();
+            }
+            return Ok(());
         }
         match &state.recovery {
             Some(last) if is_recorded(&state, last.lineage) == Some(false) => {
-                wait_until_serving(&paths, last.lineage).await
+                wait_until_serving(&paths, last.lineage, Console::Stdout).await?;
+                request::forget(&paths);
+                print_next_steps();
+                Ok(())
             }
             Some(last) => Err(RecoverError::NotInProgress(describe(last))),
             None => Err(RecoverError::NeverRequested),

@@ -1,36 +1,30 @@
-//! `recover from-snapshot`: rebuilds the cluster from a backup or a snapshot.
+//! `recover from-snapshot`: a rebuild whose only source is the backup that the administrator names.
+//! That is consent to its age, and to its history.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
 use clap::Args;
-use etcd_operator_agent::has_cluster;
 use etcd_operator_backup::{
-    DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, remove_partial,
-    write_plain,
+    DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, write_plain,
 };
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::outln;
-use etcd_operator_node::contract::{Paths, Source};
-use etcd_operator_node::files;
-use etcd_operator_node::recover::check_backup_version;
-use etcd_operator_plan::survivor::next_lineage;
-use etcd_operator_recover::collect::collect;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::preconditions::{
-    DB_COPIES, check_others_gone, check_others_stopped, check_quorum_lost, check_space,
-};
-use etcd_operator_recover::target::Target;
-use etcd_operator_types::inspection::Report;
+use etcd_operator_etcd::db::Db;
+use etcd_operator_node::contract::Paths;
+use etcd_operator_node::disk::LOG_RESERVE;
+use etcd_operator_plan::sources::{Condition, Consent, Kind};
 
-use super::mode;
-use super::request::{RebuildFlags, Request};
-use crate::snapshot::walk;
-
-/// The size of a segment of etcd's log. etcd does not start without space for one.
-const WAL_SEGMENT_BYTES: u64 = 64 << 20;
+use super::flags::GoneFlag;
+use crate::collect::collect;
+use crate::console::Console;
+use crate::error::RecoverError;
+use crate::preconditions::{check_others_gone, check_space};
+use crate::rebuild::{Rebuild, RebuildFlags};
+use crate::sources::{Evaluated, verify_snapshot};
+use crate::target::Target;
 
 #[derive(Args)]
 pub(super) struct FromSnapshot {
@@ -48,15 +42,18 @@ pub(super) struct FromSnapshot {
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
+    others: GoneFlag,
+    #[command(flatten)]
     options: RebuildFlags,
 }
 
 impl FromSnapshot {
     pub(super) async fn run(self) -> Result<(), RecoverError> {
         let report = collect(&self.target).await?;
-        check_quorum_lost(&report)?;
         let paths = self.target.paths();
-        check_others_gone(&paths, &report, &self.options.gone).await?;
+        let mut rebuild = Rebuild::begin(&paths, &report, self.options, Console::Stdout)?;
+        // A download may take minutes, so this refusal comes first.
+        check_others_gone(&paths, &report, &self.others.gone).await?;
         if let Some(own) = report.own() {
             outln!(
                 "Note: this node has intact member data up to term {} and index {}; `recover \
@@ -67,15 +64,9 @@ impl FromSnapshot {
         }
         outln!("{}: {}", self.snapshot, self.describe_loss().await?);
         check_space(&paths, self.snapshot.known_size()?)?;
-        let steps = [format!(
-            "stop etcd; verify {} and unpack it into {}",
-            self.snapshot,
-            paths.recovery().display()
-        )];
-        let lineage = next_lineage(&report, &[]);
-        Request::rebuild(&paths, &report, lineage, Source::Snapshot, &self.options)
-            .run_after(&steps, async |id| self.stage(&paths, &report, id).await)
-            .await
+        let source = self.evaluate(&paths, rebuild.sources.new_file("backup.db")).await?;
+        rebuild.sources.add(source);
+        rebuild.finish_with_flags(&[Consent::NamedBackup], &self.others.gone).await
     }
 
     /// The directory, if the backup is a continuous one.
@@ -106,26 +97,23 @@ impl FromSnapshot {
         })
     }
 
-    /// Puts a verified plain snapshot where the keeper expects that of the request `id`.
-    async fn stage(&self, paths: &Paths, report: &Report, id: &str) -> Result<(), RecoverError> {
-        let snapshot = paths.snapshot_to_recover(id);
-        prepare_directory(paths)?;
-        outln!("reading {} ...", self.snapshot);
-        let bytes = self.unpack(paths, &snapshot).await?;
-        let checked = async {
-            walk(&snapshot, &self.snapshot.to_string())?;
-            outln!("verified a snapshot of {bytes} bytes");
-            check_staged(paths, report, &snapshot, bytes).await
-        };
-        checked.await.inspect_err(|_| drop(std::fs::remove_file(&snapshot)))
+    /// Unpacks the backup into the plain snapshot `out`, and verifies it.
+    async fn evaluate(&self, paths: &Paths, out: PathBuf) -> Result<Evaluated, RecoverError> {
+        let name = self.snapshot.to_string();
+        outln!("reading {name} ...");
+        let bytes = self.unpack(paths, &out).await?;
+        verify_snapshot(&out, &name)?;
+        outln!("verified a snapshot of {bytes} bytes");
+        let revision = Db::open(&out).and_then(|mut db| db.revision()).unwrap_or(0);
+        let source = Evaluated::new(name, Kind::Backup, Condition::Verified, revision);
+        Ok(Evaluated { snapshot: Some(out), ..source })
     }
 
     /// Returns the size of the snapshot.
     async fn unpack(&self, paths: &Paths, out: &Path) -> Result<u64, RecoverError> {
         let keys = self.identity.keys();
         if let Some(dir) = self.history()? {
-            let space =
-                DiskReserve { dir: paths.recovery(), percent: 0, bytes: 2 * WAL_SEGMENT_BYTES };
+            let space = DiskReserve { dir: paths.recovery(), percent: 0, bytes: LOG_RESERVE };
             let extracted = self.to.extract(dir, keys, out, &space).await;
             return Ok(extracted.map_err(RecoverError::History)?.db_bytes);
         }
@@ -144,41 +132,12 @@ impl FromSnapshot {
     }
 }
 
-/// Only one recovery runs at a time, so any partial file is from an interrupted one.
-pub(super) fn prepare_directory(paths: &Paths) -> Result<(), RecoverError> {
-    let dir = &paths.recovery();
-    let created = std::fs::create_dir_all(dir).and_then(|()| files::sync_parent(dir));
-    created.map_err(RecoverError::file(dir))?;
-    for path in std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path()) {
-        if path.extension().is_some_and(|extension| extension == "part") {
-            remove_partial(&path);
-        }
-    }
-    Ok(())
-}
-
-/// Checks that the snapshot may replace the data. Free space and the other members are checked
-/// again, because reading the backup may have taken long.
-pub(super) async fn check_staged(
-    paths: &Paths,
-    report: &Report,
-    snapshot: &Path,
-    db_bytes: u64,
-) -> Result<(), RecoverError> {
-    check_space(paths, db_bytes / DB_COPIES)?;
-    check_backup_version(&report.etcd_version, snapshot)?;
-    if mode::of_node(paths, Some(&report.own_endpoint)).is_datastore {
-        has_cluster(snapshot, &report.namespace, &report.cluster, None)?;
-    }
-    check_others_stopped(paths, report).await
-}
-
 /// Watches the free space while a backup of unknown size is unpacked.
 struct DataDisk<'p>(&'p Paths);
 
 impl SpaceCheck for DataDisk<'_> {
     fn check(&self, bytes: u64) -> Result<(), SpaceError> {
-        check_space(self.0, bytes.max(WAL_SEGMENT_BYTES)).map_err(SpaceError::other)
+        check_space(self.0, bytes).map_err(SpaceError::other)
     }
 }
 

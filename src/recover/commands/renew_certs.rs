@@ -9,18 +9,18 @@ use etcd_operator_client::clock;
 use etcd_operator_command::output::outln;
 use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
-use etcd_operator_node::{order, peers};
+use etcd_operator_node::{order, peers, relay};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
-use etcd_operator_recover::certificates::{CA, LEAVES, check, expiry};
-use etcd_operator_recover::collect::DB_FILE;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::secret;
-use etcd_operator_recover::target::{Target, keeper_state};
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::strict_address;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::mode;
+use crate::certificates::{CA, LEAVES, check, expiry};
+use crate::collect::DB_FILE;
+use crate::error::RecoverError;
+use crate::mode;
+use crate::secret;
+use crate::target::{Target, keeper_state};
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
     cluster has quorum, only while all other members are healthy: crictl stop $(crictl ps -q --name \
@@ -79,7 +79,8 @@ struct Addresses {
 
 impl RenewCerts {
     pub(super) fn run(self) -> Result<(), RecoverError> {
-        let (paths, node) = (self.target.paths(), self.target.node_name());
+        let paths = self.target.paths();
+        let node = self.target.node_name();
         if !mode::of_node(&paths, None).manages_certificates {
             return Err(RecoverError::KubeadmCertificates);
         }
@@ -133,7 +134,8 @@ impl RenewCerts {
         let required: &[IpAddr] = if is_client { &[] } else { &addresses.required };
         let forced = || self.force.then(|| "is still valid".to_owned());
         let Some(why) = renewal_reason(leaf, required, now).or_else(forced) else {
-            let (name, expires) = (leaf.name, expiry(&leaf.current));
+            let name = leaf.name;
+            let expires = expiry(&leaf.current);
             outln!("  {name}.crt: valid until {expires}, unchanged (use --force to renew it)");
             return Ok(None);
         };
@@ -199,8 +201,7 @@ impl RenewCerts {
 fn member(paths: &Paths) -> Result<(Option<Order>, Vec<String>), RecoverError> {
     let state = keeper_state(paths).unwrap_or_default();
     let order = order::load(&paths.order(), &state).order;
-    let relay = etcd_operator_relay::files::Paths { dir: paths.dir.clone() };
-    if order.is_none() && !relay.config().exists() {
+    if order.is_none() && !paths.dir.join(relay::CONFIG_FILE).exists() {
         return Err(RecoverError::NothingToRenew(paths.dir.clone()));
     }
     let peers = order.iter().flat_map(|order| peers::other_endpoints(order, &state)).collect();
@@ -212,7 +213,8 @@ fn read_text(file: &Path) -> Result<String, RecoverError> {
 }
 
 fn read_leaf(pki: &Path, name: &'static str, usage: Usage) -> Result<Leaf, RecoverError> {
-    let (file, key_file) = (pki.join(format!("{name}.crt")), pki.join(format!("{name}.key")));
+    let file = pki.join(format!("{name}.crt"));
+    let key_file = pki.join(format!("{name}.key"));
     let request = KeyPair::from_pem(&read_text(&key_file)?)
         .and_then(|key| CertificateParams::default().serialize_request(&key))
         .and_then(|request| request.pem())

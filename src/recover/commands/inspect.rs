@@ -7,12 +7,13 @@ use clap::Args;
 use etcd_operator_command::output::{Format, Output, outln, table};
 use etcd_operator_command::runtime::{block_on, fail};
 use etcd_operator_plan::survivor::compare;
-use etcd_operator_recover::certificates;
-use etcd_operator_recover::collect::collect;
-use etcd_operator_recover::error::RecoverError;
-use etcd_operator_recover::report::read_reports;
-use etcd_operator_recover::target::Target;
 use etcd_operator_types::inspection::{Data, Report};
+
+use crate::certificates;
+use crate::collect::collect;
+use crate::error::RecoverError;
+use crate::report::read_reports;
+use crate::target::Target;
 
 #[derive(Args)]
 pub(super) struct Inspect {

@@ -5,7 +5,7 @@ use etcd_operator_node::contract::{Layout, Paths, State};
 use etcd_operator_node::order::is_self_hosted;
 
 /// `client_url` is that of the node's member, if it is known.
-pub(super) fn of_node(paths: &Paths, client_url: Option<&str>) -> Mode {
+pub(crate) fn of_node(paths: &Paths, client_url: Option<&str>) -> Mode {
     match paths.layout {
         Layout::Kubeadm => Mode::ADOPTED,
         Layout::PerMember if client_url.is_none_or(is_self_hosted) => Mode::PIVOTED,
@@ -14,6 +14,6 @@ pub(super) fn of_node(paths: &Paths, client_url: Option<&str>) -> Mode {
 }
 
 /// Whether the keeper runs its node's member. In an adopted cluster, kubeadm's pod may run it.
-pub(super) fn keeper_runs_member(state: &State) -> bool {
+pub(crate) fn keeper_runs_member(state: &State) -> bool {
     state.kubeadm.as_ref().is_none_or(|kubeadm| kubeadm.holds)
 }

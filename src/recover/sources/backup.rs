@@ -1,0 +1,93 @@
+//! Finds the newest states in a backup file or directory, and unpacks them.
+
+use std::path::{Path, PathBuf};
+
+use etcd_operator_backup::history::{Catalog, End, extract_intact};
+use etcd_operator_backup::{DiskReserve, Identities, Store, make_plain, manifest_beside};
+use etcd_operator_etcd::db::Db;
+use etcd_operator_node::disk::LOG_RESERVE;
+use etcd_operator_types::Timestamp;
+
+use super::verify_snapshot;
+use crate::error::RecoverError;
+
+/// A state in a backup, as its manifest or its catalog describes it. A plain snapshot has neither.
+#[derive(Default)]
+pub(super) struct Backup {
+    pub(super) path: PathBuf,
+    pub(super) cluster_id: Option<String>,
+    pub(super) revision: Option<i64>,
+    pub(super) time: Option<Timestamp>,
+    /// Why the directory's newer data cannot be restored, if it has any.
+    pub(super) unreachable: Option<String>,
+    /// Its place in a directory.
+    end: Option<End>,
+}
+
+impl Backup {
+    /// The state in a file. Of a directory it is the newest state, and the newest of the member's
+    /// cluster if that is another.
+    pub(super) async fn list(
+        path: &Path,
+        cluster_id: Option<&str>,
+    ) -> Result<Vec<Self>, RecoverError> {
+        if !path.is_dir() {
+            return Ok(vec![Self::of_file(path)?]);
+        }
+        let catalog = Catalog::of(&Store::directory(path)?).await?;
+        let ends = catalog.ends();
+        let newest_of_cluster =
+            ends.iter().position(|end| Some(end.cluster.cluster_id.as_str()) == cluster_id);
+        let mut backups = Vec::new();
+        for (index, end) in ends.into_iter().enumerate() {
+            if index == 0 || Some(index) == newest_of_cluster {
+                backups.push(Self {
+                    path: path.to_owned(),
+                    cluster_id: Some(end.cluster.cluster_id.clone()),
+                    revision: Some(end.revision),
+                    time: Some(end.time),
+                    unreachable: catalog.unreachable(),
+                    end: Some(end),
+                });
+            }
+        }
+        if backups.is_empty() { Err(RecoverError::EmptyBackup) } else { Ok(backups) }
+    }
+
+    fn of_file(path: &Path) -> Result<Self, RecoverError> {
+        let mut backup = Self { path: path.to_owned(), ..Self::default() };
+        if let Some(manifest) = manifest_beside(path)? {
+            backup.cluster_id = Some(manifest.cluster_id);
+            backup.revision = Some(manifest.revision);
+            backup.time = Timestamp::from_jiff(manifest.taken);
+        }
+        Ok(backup)
+    }
+
+    /// Whether its directory shows that a later history has replaced this one.
+    pub(super) fn is_abandoned(&self) -> bool {
+        self.end.as_ref().is_some_and(|end| end.is_abandoned)
+    }
+
+    /// Writes the verified plain snapshot `out`, and returns its revision. If a segment is damaged,
+    /// that is the last revision before the damage.
+    pub(super) async fn unpack(&self, keys: &Identities, out: &Path) -> Result<i64, RecoverError> {
+        let dir = out.parent().unwrap_or(out).to_owned();
+        let space = DiskReserve { dir, percent: 0, bytes: LOG_RESERVE };
+        let name = self.path.display().to_string();
+        let stated = match &self.end {
+            Some(end) => {
+                let store = Store::directory(&self.path)?.with_keys(keys.clone());
+                extract_intact(&store, end, out, &space).await?.revision
+            }
+            None => {
+                make_plain(&self.path, keys, out, &space).await?;
+                self.revision.unwrap_or(0)
+            }
+        };
+        verify_snapshot(out, &name)?;
+        // A snapshot may have writes from after the revision in its manifest.
+        let stored = Db::open(out).and_then(|mut db| db.revision());
+        Ok(stored.map_err(|source| RecoverError::Unsound { name, source })?.max(stated))
+    }
+}

@@ -1,0 +1,253 @@
+//! Reads the backups and a member's files, and finds out how they relate.
+//!
+//! Each backup is salvaged together with the files. That shows whether the two are of one history,
+//! and if the files continue the backup, the result is a source of its own. The files are salvaged
+//! alone only if no backup could be joined with them.
+
+use std::cmp::Reverse;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use etcd_operator_backup::Identities;
+use etcd_operator_etcd::db::Db;
+use etcd_operator_node::lineage::{KEY, Record};
+use etcd_operator_plan::sources::{Condition, History, Kind, Others};
+use etcd_operator_salvage::{self as salvage, BackupUse, Input, Report};
+
+use super::backup::Backup;
+use super::stable_files::StableFiles;
+use super::{Evaluated, Sources};
+use crate::error::RecoverError;
+
+/// The data to evaluate.
+pub(crate) struct Evaluation<'a> {
+    /// What the names of the sources call the member.
+    pub(crate) member: &'a str,
+    /// The ID of its cluster, in hex.
+    pub(crate) cluster_id: Option<String>,
+    pub(crate) files: Option<&'a Input>,
+    /// The backups that the administrator has named. All of them are read.
+    pub(crate) named_backups: &'a [PathBuf],
+    /// The backups on the node. They are read only if they might be the best source.
+    pub(crate) found_backups: &'a [PathBuf],
+    pub(crate) keys: &'a Identities,
+}
+
+impl Evaluation<'_> {
+    /// Adds the sources. `sources` may already have the member's data as it is.
+    pub(crate) async fn add_to(&self, sources: &mut Sources) -> Result<(), RecoverError> {
+        let mut run = Run { offer: self, sources, files: None };
+        for backup in run.list_backups().await {
+            run.add_backup(&backup).await?;
+        }
+        let has_salvage = run.sources.all.iter().any(|source| source.salvaged.is_some());
+        if !has_salvage
+            && run.intact_member().is_none()
+            && let Some(salvaged) = run.salvage(None).await?
+        {
+            run.sources.add(salvaged);
+        }
+        Ok(())
+    }
+}
+
+/// An evaluation in progress.
+struct Run<'a> {
+    offer: &'a Evaluation<'a>,
+    sources: &'a mut Sources,
+    /// The member's files, once they were needed.
+    files: Option<StableFiles>,
+}
+
+impl Run<'_> {
+    /// The backups with the highest revisions come first, because they make others unnecessary.
+    /// Those without a manifest precede all: they affect how the others rank among themselves.
+    async fn list_backups(&mut self) -> Vec<Backup> {
+        let mut backups = Vec::new();
+        for path in self.offer.named_backups.iter().chain(self.offer.found_backups) {
+            match Backup::list(path, self.offer.cluster_id.as_deref()).await {
+                Ok(listed) => backups.extend(listed),
+                Err(error) => {
+                    let problem = Some(error.to_string());
+                    self.sources.add(Evaluated { problem, ..self.unread(path, None) });
+                }
+            }
+        }
+        backups.sort_by_key(|backup| backup.revision.map(Reverse));
+        backups
+    }
+
+    /// Adds the backup alone, and with the member's files if they continue it.
+    async fn add_backup(&mut self, backup: &Backup) -> Result<(), RecoverError> {
+        let mut alone = self.unread(&backup.path, backup.revision);
+        alone.source.time = backup.time;
+        if !self.is_worth_reading(backup) {
+            self.sources.add(alone);
+            return Ok(());
+        }
+        let plain = self.sources.new_file("backup.db");
+        let revision = match backup.unpack(self.offer.keys, &plain).await {
+            Ok(revision) => revision,
+            Err(error) => {
+                let problem = Some(error.to_string());
+                self.sources.add(Evaluated { problem, snapshot: Some(plain), ..alone });
+                return Ok(());
+            }
+        };
+        alone.successor = self.successor_in(&plain);
+        let history = match alone.successor {
+            Some(_) => History::Successor,
+            None => {
+                let joined = self.salvage(Some(&plain)).await?;
+                alone.relation =
+                    joined.as_ref().and_then(|joined| joined.salvaged.as_ref()?.backup.clone());
+                self.add_if_continued(backup, joined)
+            }
+        };
+        alone.source.history = history;
+        alone.source.condition = Condition::Verified;
+        alone.source.revision = revision;
+        alone.problem = describe_history(history).or(backup.unreachable.clone());
+        self.sources.add(Evaluated { snapshot: Some(plain), ..alone });
+        if Some(revision) < backup.revision {
+            let mut rest = self.unread(&backup.path, backup.revision);
+            rest.source.history = history;
+            rest.problem = Some(format!("it is damaged after revision {revision}"));
+            self.sources.add(rest);
+        }
+        Ok(())
+    }
+
+    fn is_worth_reading(&self, backup: &Backup) -> bool {
+        let is_surpassed = self.sources.choose(Others::MayHaveMore).is_some_and(|(best, _)| {
+            best.source.condition == Condition::Complete
+                && backup.revision.is_some_and(|revision| revision <= best.source.revision)
+        });
+        !is_surpassed || self.offer.named_backups.contains(&backup.path)
+    }
+
+    /// Adds the salvage of the member's files with a backup, if they continue that. Returns the history
+    /// of the backup alone.
+    fn add_if_continued(&mut self, backup: &Backup, joined: Option<Evaluated>) -> History {
+        let mut history = History::Unproven;
+        if let Some(mut joined) = joined
+            && let Some(report) = &joined.salvaged
+        {
+            history = history_by_content(report);
+            let is_continued = matches!(report.backup, Some(BackupUse::Continued { .. }));
+            let starts_from_backup = report.source == salvage::Source::Backup;
+            if let Some(member) = self.intact_member() {
+                // etcd itself replays that log. The salvage only shows how far it leads.
+                if is_continued || !starts_from_backup {
+                    member.source.revision = member.source.revision.max(report.revision);
+                }
+            } else if is_continued {
+                if starts_from_backup {
+                    let name = self.name_of(&backup.path);
+                    joined.name = format!("{name} and {}'s log", self.offer.member);
+                    joined.source.kind = Kind::BackupAndLog;
+                    joined.backup = Some(backup.path.clone());
+                }
+                self.sources.add(joined);
+                return history;
+            }
+            if let Some(unused) = joined.snapshot {
+                let _ = std::fs::remove_file(unused);
+            }
+        }
+        // A member that was restored to an earlier moment, and not written to since, has the content
+        // of one that lags. Only the cluster ID or the backup's directory tells them apart.
+        let cluster_ids = backup.cluster_id.as_ref().zip(self.offer.cluster_id.as_ref());
+        let is_foreign = cluster_ids.is_some_and(|(of_backup, of_member)| of_backup != of_member);
+        let is_ruled_out = (is_foreign || backup.is_abandoned()) && history != History::Forked;
+        if is_ruled_out { History::Other } else { history }
+    }
+
+    /// Salvages the member's files, if there are any. A failure makes the source unavailable, unless
+    /// the disk is full: a lack of space must not make a worse source the best.
+    async fn salvage(&mut self, backup: Option<&Path>) -> Result<Option<Evaluated>, RecoverError> {
+        let Some(original) = self.offer.files else { return Ok(None) };
+        let files = match &mut self.files {
+            Some(files) => files,
+            unset => unset.insert(StableFiles::of(original, &self.sources.new_file("copy")).await?),
+        };
+        let out = self.sources.new_file("salvage.db");
+        let name = format!("a salvage of {}'s data", self.offer.member);
+        let mut evaluated = Evaluated::new(name, Kind::Salvage, Condition::Unavailable, 0);
+        match salvage::salvage(&files.input, backup, &out) {
+            Ok(report) => {
+                evaluated.source.condition =
+                    if report.complete { Condition::Complete } else { Condition::Partial };
+                evaluated.source.revision = report.revision;
+                evaluated.salvaged = Some(report);
+                evaluated.snapshot = Some(out);
+            }
+            Err(error) if is_disk_full(&error) => return Err(error.into()),
+            Err(error) => evaluated.problem = Some(error.to_string()),
+        }
+        Ok(Some(evaluated))
+    }
+
+    /// The member's data as it is, if that is offered and has no damage.
+    fn intact_member(&mut self) -> Option<&mut Evaluated> {
+        self.sources.all.iter_mut().find(|evaluated| {
+            let source = evaluated.source;
+            source.kind == Kind::Member && source.condition == Condition::Complete
+        })
+    }
+
+    /// The lineage record in a snapshot, if it says that the member's cluster was superseded.
+    fn successor_in(&self, snapshot: &Path) -> Option<Record> {
+        let cluster_id = self.offer.cluster_id.as_ref()?;
+        let value = Db::open(snapshot).ok()?.newest(|key| key == KEY.as_bytes()).ok()??;
+        let record: Record = serde_json::from_slice(&value).ok()?;
+        record.supersedes.contains(cluster_id).then_some(record)
+    }
+
+    /// A backup of which nothing is known but the revision that it claims.
+    fn unread(&self, path: &Path, revision: Option<i64>) -> Evaluated {
+        let name = self.name_of(path);
+        let mut unread =
+            Evaluated::new(name, Kind::Backup, Condition::Unavailable, revision.unwrap_or(0));
+        unread.source.history = History::Unproven;
+        unread.backup = Some(path.to_owned());
+        unread
+    }
+
+    /// A directory on the node has the name of its EtcdBackup.
+    fn name_of(&self, backup: &Path) -> String {
+        let is_found = self.offer.found_backups.iter().any(|found| found == backup);
+        let name = backup.file_name().filter(|_| is_found).unwrap_or(backup.as_os_str());
+        format!("backup {}", name.display())
+    }
+}
+
+/// The history of a backup, according to a salvage that was given it.
+fn history_by_content(report: &Report) -> History {
+    match &report.backup {
+        Some(BackupUse::Continued { .. } | BackupUse::Ahead { .. }) => History::Current,
+        Some(BackupUse::Newer { .. }) => History::Forked,
+        Some(BackupUse::Diverged { .. }) => History::Other,
+        // The salvage has shown that the member's own history never had such a revision.
+        Some(BackupUse::Unknown { revision }) if *revision > report.revision && report.complete => {
+            History::Other
+        }
+        Some(BackupUse::Unknown { .. } | BackupUse::Unusable { .. }) | None => History::Unproven,
+    }
+}
+
+fn describe_history(history: History) -> Option<String> {
+    let problem = match history {
+        History::Other => "it is of an abandoned history or of another cluster",
+        History::Forked => "it has parted from the member's history, and may be the newer one",
+        History::Unproven | History::Current | History::Successor => return None,
+    };
+    Some(problem.to_owned())
+}
+
+fn is_disk_full(error: &salvage::Error) -> bool {
+    let (salvage::Error::Io(source) | salvage::Error::File { source, .. }) = error else {
+        return false;
+    };
+    matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+}

@@ -1,0 +1,162 @@
+//! Which data a recovery takes, when members and backups disagree.
+
+use std::fs;
+
+use etcd_operator_backup::Identities;
+use serde_json::json;
+
+use super::harness::{
+    GONE, assert_refused, back_up, best, count_keys, damage, database, outcome, recover, report,
+    three_members, write_keys,
+};
+use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin};
+
+#[test]
+#[ignore = "needs etcd"]
+fn of_two_equal_logs_the_one_with_the_intact_database_survives() {
+    let bed = Bed::new();
+    let mut nodes = three_members(&bed);
+    nodes.iter_mut().for_each(Node::power_off);
+    damage(&database(&nodes[0]));
+    let damaged = report(&bed, &nodes[0]);
+    let intact = report(&bed, &nodes[1]);
+
+    let compared = recover(&nodes[0], &["inspect", &damaged, &intact]).unwrap();
+    assert!(compared.contains("survivor: cp2"), "{compared}");
+    assert!(compared.contains("it has every acknowledged write"), "{compared}");
+    assert_refused(&nodes[0], &["from-survivor", GONE, "--may-lose-writes"], "is damaged");
+    assert_refused(&nodes[0], &["from-salvage", GONE, "--report", &intact], "survivor: cp2");
+    assert_refused(&nodes[0], &["--yes", "--report", &intact], "survivor: cp2");
+
+    nodes[1].start_keeper();
+    recover(&nodes[1], &["from-survivor", GONE, "--report", &damaged]).unwrap();
+    assert_eq!(count_keys(&bed, &nodes[1]), 20);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_salvage_needs_consent_unless_the_others_logs_show_that_nothing_is_lost() {
+    let bed = Bed::new();
+    let mut nodes = three_members(&bed);
+    nodes[2].power_off();
+    write_keys(&bed, &nodes[0], 20..41);
+    nodes.iter_mut().for_each(Node::power_off);
+    damage(&database(&nodes[2]));
+    fs::remove_file(database(&nodes[0])).unwrap();
+    nodes[2].start_keeper();
+
+    assert_refused(&nodes[2], &["from-salvage", GONE], "--may-lose-writes");
+    assert_refused(&nodes[2], &["from-salvage", GONE, "--accept-partial"], "--may-lose-writes");
+    assert_refused(&nodes[2], &["from-salvage", "--may-lose-writes"], "List each with --gone");
+    recover(&nodes[2], &["from-salvage", GONE, "--may-lose-writes", "--dry-run"]).unwrap();
+    let ahead = report(&bed, &nodes[0]);
+    assert_refused(&nodes[2], &["--yes", "--report", &ahead], "cp1 has the most recent log");
+
+    nodes[2].power_off();
+    nodes[0].start_keeper();
+    recover(&nodes[0], &["from-salvage", GONE, "--report", &report(&bed, &nodes[2])]).unwrap();
+    assert_eq!(count_keys(&bed, &nodes[0]), 41);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_that_is_ahead_of_a_running_member_wins_and_is_not_passed_over_for_its_key() {
+    let bed = Bed::new();
+    let mut nodes = three_members(&bed);
+    nodes[2].power_off();
+    write_keys(&bed, &nodes[0], 20..25);
+    let key_file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/test-key.txt");
+    let keys: Identities = fs::read_to_string(key_file).unwrap().parse().unwrap();
+    let recipient = keys.recipients().remove(0);
+    back_up(&nodes[0], &nodes[2].paths.backups().join("nightly"), &["--recipient", &recipient]);
+    nodes.iter_mut().for_each(Node::power_off);
+    nodes[2].start_keeper();
+    nodes[2].etcd_pid();
+
+    assert_refused(&nodes[2], &["--yes"], "another source may be newer");
+    let recovered = outcome(&nodes[2], &["--yes", "--identity", key_file]);
+    assert_eq!(recovered["result"], "Recovered");
+    assert_eq!(best(&recovered)["name"], "backup nightly");
+    assert_eq!(count_keys(&bed, &nodes[2]), 25);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn backups_of_an_abandoned_history_or_another_cluster_lose_whatever_their_revision() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    write_keys(&bed, &node, 0..10);
+    back_up(&node, &node.paths.backups().join("common"), &[]);
+    node.stop_keeper();
+    let earlier = bed.tmp.path().join("earlier");
+    copy_dir(&node.data_dir(), &earlier);
+    node.start_keeper();
+    write_keys(&bed, &node, 100..120);
+    back_up(&node, &node.paths.backups().join("abandoned"), &[]);
+    node.stop_keeper();
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    fs::rename(earlier, node.data_dir()).unwrap();
+    node.start_keeper();
+    write_keys(&bed, &node, 10..15);
+    let stranger = bed.bootstrapped("other");
+    write_keys(&bed, &stranger, 200..220);
+    back_up(&stranger, &node.paths.backups().join("foreign"), &[]);
+    node.power_off();
+    damage(&database(&node));
+    node.start_keeper();
+
+    // The member's log is older than the fork, so nothing shows which side was abandoned.
+    assert_eq!(outcome(&node, &["--yes"])["mayLose"], json!(["UnusedSource"]));
+    let recovered = outcome(&node, &["--yes", "--may-lose-writes"]);
+    assert_eq!(best(&recovered)["name"], "backup common and cp1's log");
+    assert_eq!(count_keys(&bed, &node), 15);
+
+    // In the next disaster all data is lost, and every backup is from before that recovery.
+    node.power_off();
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    node.start_keeper();
+    assert_refused(&node, &["--yes", "--may-lose-writes"], "`recover from-snapshot`");
+    let common = node.paths.backups().join("common");
+    recover(&node, &["from-snapshot", common.to_str().unwrap()]).unwrap();
+    assert_eq!(count_keys(&bed, &node), 10);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_newest_backup_is_taken_when_all_data_is_lost() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    write_keys(&bed, &node, 0..3);
+    back_up(&node, &node.paths.backups().join("nightly"), &[]);
+    write_keys(&bed, &node, 3..6);
+    let copied = back_up(&node, &bed.tmp.path().join("copied"), &[]);
+    node.power_off();
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    node.start_keeper();
+
+    assert_refused(&node, &["from-salvage"], "there is no member data");
+    assert_refused(&node, &["--yes", "--backup", &format!("{copied}x")], "copiedx cannot be read");
+    let recovered = outcome(&node, &["--yes", "--backup", &copied]);
+    assert_eq!(recovered["mayLose"], json!(["LaterWrites"]));
+    assert_eq!(count_keys(&bed, &node), 6);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_from_after_a_recovery_outranks_a_member_that_missed_it() {
+    let bed = Bed::new();
+    let mut nodes = bed.voters(2, &etcd_bin("etcd"));
+    write_keys(&bed, &nodes[1], 0..3);
+    nodes[1].power_off();
+    recover(&nodes[0], &["--yes"]).unwrap();
+    write_keys(&bed, &nodes[0], 3..6);
+    let later = back_up(&nodes[0], &bed.tmp.path().join("later"), &[]);
+    assert_refused(&nodes[1], &["--yes"], "belongs to another cluster");
+    nodes[0].power_off();
+    nodes[1].start_keeper();
+
+    assert_refused(&nodes[1], &["--yes", "--backup", &later], "--recovered-node-is-lost");
+    let recovered = outcome(&nodes[1], &["--yes", "--backup", &later, "--recovered-node-is-lost"]);
+    assert_eq!(recovered["lineage"], 3);
+    assert_eq!(count_keys(&bed, &nodes[1]), 6);
+}
