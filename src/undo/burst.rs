@@ -1,105 +1,186 @@
 //! Tells routine deletions from the others, and groups those into bursts.
+//!
+//! etcd does not record who has deleted an object, so time stands in for that: deletions without a
+//! long pause between them are one burst. A deletion that another has caused shares the fate of that
+//! cause, however late it comes. Routine neither joins nor prolongs a burst.
 
-use std::collections::HashMap;
-use std::time::Duration;
+use std::collections::{HashMap, HashSet};
 
 use etcd_operator_types::Timestamp;
 
-use crate::journal::Deletion;
-use crate::key::Key;
+use crate::cause::causes;
+use crate::change::{Burst, Deletion, are_close};
 
-/// A longer pause ends a burst.
-const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-
-/// Whether a change at this time continues a burst whose last change was at that.
-pub(crate) fn continues(time: Option<Timestamp>, last: Option<Timestamp>) -> bool {
-    match time.zip(last) {
-        Some((time, last)) => time.since(last).max(last.since(time)) <= LONGEST_PAUSE,
-        None => time == last,
-    }
-}
-
-/// The revisions and the times at which the first and the last deletion of a burst began.
-struct Burst {
-    revisions: (i64, i64),
-    times: (Option<Timestamp>, Option<Timestamp>),
-}
-
-/// Sorts the deletions, and sets for each whether it is routine, and its burst. One that follows from
-/// the deletion of its owner, its namespace or its definition is in the burst of that, however late.
+/// Sorts the deletions, and gives each its burst, unless it is routine.
 pub fn classify(all: &mut [Deletion]) {
-    all.sort_by_key(|it| it.began);
-    let mut bursts = Vec::<Burst>::new();
-    let mut owners = HashMap::<&str, usize>::new();
-    let mut containers = HashMap::<&Key, (Option<i64>, usize)>::new();
-    // The record of a release whose uninstallation has begun is the cause for its other records.
-    let mut releases = HashMap::<(&str, &str), (Option<i64>, usize)>::new();
-    let mut places = Vec::new();
-    for it in all.iter() {
-        let mut own = it.meta.iter().flat_map(|it| &it.owners);
-        let release = it.key.release().map(|name| (&*it.key.namespace, name));
-        let causes = it.key.containers().into_iter().filter_map(|key| containers.get(&key));
-        let mut causes = causes.chain(release.and_then(|it| releases.get(&it)));
-        let is_open = |(ended, _): &&(Option<i64>, usize)| ended.is_none_or(|end| it.began <= end);
-        let of_container = causes.find(is_open).map(|(_, burst)| *burst);
-        let place = match of_container.or_else(|| own.find_map(|uid| owners.get(&**uid).copied())) {
-            _ if it.key.is_transient() => None,
-            Some(cause) => Some(cause),
-            None if is_expected(it) || may_be_expected(it) => None,
-            None => {
-                if bursts.last().is_none_or(|last| !continues(it.time, last.times.1)) {
-                    bursts.push(Burst { revisions: (it.began, 0), times: (it.time, None) });
-                }
-                Some(bursts.len() - 1)
-            }
-        };
-        if let Some((place, burst)) = place.and_then(|it| Some((it, bursts.get_mut(it)?))) {
-            (burst.revisions.1, burst.times.1) = (it.began, it.time);
-            owners.extend(it.meta.as_ref().map(|it| (&*it.uid, place)));
-            let release = release.filter(|_| it.ended != Some(it.began));
-            releases.extend(release.map(|release| (release, (it.ended, place))));
-            if it.key.is("namespaces") || it.key.is_definition() {
-                containers.insert(&it.key, (it.ended, place));
-            }
-        }
-        places.push(place);
+    all.sort_by_key(|deletion| deletion.began);
+    let mut grouping = Grouping::default();
+    for (deletion, causes) in all.iter().zip(causes(all)) {
+        grouping.add(deletion, &causes);
     }
-    // These extend no burst in time, or an operator's steady work would join all into one.
-    for (it, place) in all.iter().zip(&mut places) {
-        if place.is_some() || it.key.is_transient() || is_expected(it) {
-            continue;
-        }
-        let next = bursts.partition_point(|burst| burst.revisions.0 <= it.began);
-        let is_near = |index: &usize| {
-            let times = bursts.get(*index).map(|it| it.times);
-            times.is_some_and(|(first, last)| {
-                continues(it.time, first)
-                    || continues(it.time, last)
-                    || (first..=last).contains(&it.time)
-            })
+    grouping.add_controlled_objects(all);
+
+    let bursts: Vec<Burst> = grouping.groups.iter().map(|group| group.burst).collect();
+    let verdicts = grouping.verdicts;
+    for (deletion, verdict) in all.iter_mut().zip(verdicts) {
+        deletion.root = verdict.root;
+        deletion.burst = match verdict.class {
+            Class::InGroup(group) => bursts.get(group).copied(),
+            Class::Routine | Class::Controlled => None,
         };
-        *place = next.checked_sub(1).into_iter().chain([next]).find(is_near);
-        if let Some(Burst { revisions, .. }) = place.and_then(|it| bursts.get_mut(it)) {
-            *revisions = (revisions.0.min(it.began), revisions.1.max(it.began));
-        }
-    }
-    for (it, place) in all.iter_mut().zip(places) {
-        let burst = place.and_then(|it| bursts.get(it)).map(|it| it.revisions);
-        (it.is_routine, it.burst) = (burst.is_none(), burst.unwrap_or((it.began, it.began)));
     }
 }
 
-/// Whether Kubernetes itself deletes such an object all the time.
-fn is_expected(it: &Deletion) -> bool {
-    it.meta
-        .as_ref()
-        .is_some_and(|meta| meta.expires || meta.has_controller && it.key.is_replaceable())
-        || it.key.is("secrets") && it.key.name.starts_with("bootstrap-token-")
+#[derive(Clone, Copy, PartialEq)]
+enum Class {
+    /// It is part of the cluster's normal work.
+    Routine,
+    /// Either the object's controller has deleted it, or an accident such as `delete --all`.
+    Controlled,
+    /// It belongs to the group with this index.
+    InGroup(usize),
 }
 
-/// Whether its deletion is routine, unless an accident happens at the same time.
-fn may_be_expected(it: &Deletion) -> bool {
-    it.is_superseded
-        || it.key.is("endpoints")
-        || it.meta.as_ref().is_some_and(|it| it.has_controller)
+#[derive(Clone, Copy)]
+struct Verdict {
+    class: Class,
+    /// The index of the deletion from which it has inherited the class.
+    root: Option<usize>,
+}
+
+#[derive(Default)]
+struct Grouping<'a> {
+    groups: Vec<Group<'a>>,
+    /// One for each deletion so far.
+    verdicts: Vec<Verdict>,
+    /// For each Helm release, the record with which its uninstallation began, and its group.
+    uninstallations: HashMap<(&'a str, &'a str), (&'a Deletion, usize)>,
+}
+
+impl<'a> Grouping<'a> {
+    fn add(&mut self, deletion: &'a Deletion, causes: &[usize]) {
+        let verdict = match self.inherited(causes) {
+            _ if deletion.key.is_transient() => Verdict { class: Class::Routine, root: None },
+            Some(verdict) => verdict,
+            None => Verdict { class: self.own_class(deletion), root: None },
+        };
+        self.verdicts.push(verdict);
+
+        let Class::InGroup(index) = verdict.class else { return };
+        let Some(group) = self.groups.get_mut(index) else { return };
+        group.last_time = deletion.time;
+        if verdict.root.is_none() {
+            group.cover(deletion);
+            group.namespaces.insert(&deletion.key.namespace);
+            group.resources.insert(&deletion.key.resource);
+        }
+        if let Some(release) = deletion.record_of()
+            && deletion.ended != Some(deletion.began)
+        {
+            self.uninstallations.insert(release, (deletion, index));
+        }
+    }
+
+    /// The verdict that follows from a deletion's causes. An accident wins over routine.
+    fn inherited(&self, causes: &[usize]) -> Option<Verdict> {
+        let of_cause = |cause: &usize| {
+            let verdict = self.verdicts.get(*cause)?;
+            Some(Verdict { class: verdict.class, root: verdict.root.or(Some(*cause)) })
+        };
+        let verdicts = || causes.iter().filter_map(of_cause);
+        let accident = verdicts().find(|verdict| matches!(verdict.class, Class::InGroup(_)));
+        accident.or_else(|| verdicts().find(|verdict| verdict.class == Class::Routine))
+    }
+
+    /// The class of a deletion that inherits none. It starts a group if it needs one.
+    fn own_class(&mut self, deletion: &'a Deletion) -> Class {
+        if let Some(release) = deletion.record_of()
+            && let Some((first_record, group)) = self.uninstallations.get(&release)
+            && first_record.was_under_way_at(deletion.began)
+        {
+            return Class::InGroup(*group);
+        }
+        if deletion.is_churn || is_deleted_by_kubernetes(deletion) {
+            return Class::Routine;
+        }
+        if is_controlled(deletion) {
+            return Class::Controlled;
+        }
+        if self.groups.last().is_none_or(|group| !are_close(group.last_time, deletion.time)) {
+            self.groups.push(Group::starting_with(deletion));
+        }
+        Class::InGroup(self.groups.len() - 1)
+    }
+
+    /// Adds each controlled object to the group before or after it, if that may have taken it. It does
+    /// not prolong the group, or an operator's steady work would join all groups into one.
+    fn add_controlled_objects(&mut self, all: &[Deletion]) {
+        for (deletion, verdict) in all.iter().zip(&mut self.verdicts) {
+            if verdict.class != Class::Controlled {
+                continue;
+            }
+            let next = self.groups.partition_point(|group| group.began <= deletion.began);
+            let mut neighbours =
+                self.groups.iter_mut().enumerate().take(next + 1).skip(next.saturating_sub(1));
+            if let Some((index, group)) =
+                neighbours.find(|(_, group)| group.may_have_taken(deletion))
+            {
+                group.cover(deletion);
+                verdict.class = Class::InGroup(index);
+            }
+        }
+    }
+}
+
+/// A burst while it is collected.
+struct Group<'a> {
+    burst: Burst,
+    began: i64,
+    first_time: Option<Timestamp>,
+    last_time: Option<Timestamp>,
+    /// The namespaces in which a client has deleted objects.
+    namespaces: HashSet<&'a str>,
+    /// The resources of those objects.
+    resources: HashSet<&'a str>,
+}
+
+impl Group<'_> {
+    fn starting_with(deletion: &Deletion) -> Self {
+        Self {
+            burst: Burst { first: deletion.listed_at(), last: deletion.listed_at() },
+            began: deletion.began,
+            first_time: deletion.time,
+            last_time: deletion.time,
+            namespaces: HashSet::new(),
+            resources: HashSet::new(),
+        }
+    }
+
+    fn cover(&mut self, deletion: &Deletion) {
+        self.burst.first = self.burst.first.min(deletion.listed_at());
+        self.burst.last = self.burst.last.max(deletion.listed_at());
+    }
+
+    fn may_have_taken(&self, Deletion { key, time, .. }: &Deletion) -> bool {
+        let is_simultaneous = are_close(*time, self.first_time)
+            || are_close(*time, self.last_time)
+            || (self.first_time..=self.last_time).contains(time);
+        let is_alike = self.namespaces.contains(key.namespace.as_str())
+            || self.resources.contains(key.resource.as_str())
+            || key.is_container();
+        is_simultaneous && is_alike
+    }
+}
+
+/// Whether Kubernetes itself deletes such objects all the time.
+fn is_deleted_by_kubernetes(Deletion { key, meta, .. }: &Deletion) -> bool {
+    meta.as_ref().is_some_and(|meta| meta.expires || meta.has_controller && key.is_replaceable())
+        || key.is("secrets") && key.name.starts_with("bootstrap-token-")
+}
+
+/// Whether a controller, or Helm, deletes the object when it no longer needs it.
+fn is_controlled(deletion: &Deletion) -> bool {
+    deletion.is_superseded
+        || deletion.key.is("endpoints")
+        || deletion.meta.as_ref().is_some_and(|meta| meta.has_controller)
 }

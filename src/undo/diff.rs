@@ -38,9 +38,6 @@ pub fn fields(old: &Value, new: &Value) -> Vec<Field> {
 }
 
 fn compare(path: String, old: Option<&Value>, new: Option<&Value>, all: &mut Vec<Field>) {
-    let keys = |value: Option<&'_ Value>| {
-        value.and_then(Value::as_object).map(|it| Vec::from_iter(it.keys().cloned()))
-    };
     match (old, new) {
         _ if old == new || BOOKKEEPING.contains(&path.as_str()) => {}
         (Some(Value::Array(old)), Some(Value::Array(new))) => {
@@ -48,15 +45,10 @@ fn compare(path: String, old: Option<&Value>, new: Option<&Value>, all: &mut Vec
                 compare(format!("{path}[{index}]"), old.get(index), new.get(index), all);
             }
         }
-        (Some(Value::Object(_)), Some(Value::Object(_))) => {
-            for key in BTreeSet::from_iter([keys(old), keys(new)].into_iter().flatten().flatten()) {
+        (Some(Value::Object(old)), Some(Value::Object(new))) => {
+            for key in BTreeSet::from_iter(old.keys().chain(new.keys())) {
                 let child = format!("{path}.{key}").trim_start_matches('.').to_owned();
-                compare(
-                    child,
-                    old.and_then(|it| it.get(&key)),
-                    new.and_then(|it| it.get(&key)),
-                    all,
-                );
+                compare(child, old.get(key), new.get(key), all);
             }
         }
         _ => all.push(Field { path, old: old.cloned(), new: new.cloned() }),
@@ -70,7 +62,7 @@ impl Field {
             [&mut self.old, &mut self.new]
                 .into_iter()
                 .flatten()
-                .for_each(|it| *it = "(hidden)".into());
+                .for_each(|value| *value = "(hidden)".into());
         }
     }
 }
@@ -82,9 +74,10 @@ impl fmt::Display for Field {
         if path.ends_with(LAST_APPLIED) {
             return writeln!(f, "  ~ {path}");
         }
-        let texts = [&self.old, &self.new].map(|it| it.as_ref().map_or(Some(""), Value::as_str));
+        let texts =
+            [&self.old, &self.new].map(|side| side.as_ref().map_or(Some(""), Value::as_str));
         if let [Some(old), Some(new)] = texts
-            && [old, new].iter().any(|it| it.trim_end().contains('\n'))
+            && [old, new].iter().any(|text| text.trim_end().contains('\n'))
         {
             let diff = TextDiff::from_lines(old, new);
             let diff = diff.unified_diff().missing_newline_hint(false).to_string();
@@ -100,7 +93,7 @@ impl fmt::Display for Field {
 /// The paths of the first few fields.
 #[must_use]
 pub fn paths(all: &[Field]) -> String {
-    let mut paths = Vec::from_iter(all.iter().take(3).map(|it| it.path.clone()));
+    let mut paths = Vec::from_iter(all.iter().take(3).map(|field| field.path.clone()));
     let more = all.len() - paths.len();
     paths.extend((more > 0).then(|| format!("and {more} more")));
     paths.join(", ")
@@ -111,12 +104,16 @@ pub fn paths(all: &[Field]) -> String {
 #[must_use]
 pub fn manager<'a>(old: Option<&Value>, new: &'a Value) -> &'a str {
     let before = old.map_or(&[][..], |old| items(old, "/metadata/managedFields"));
-    let owner = |entry: &Value| {
-        ["/manager", "/operation", "/subresource", "/time"].map(|it| text(entry, it).to_owned())
+    let identity = |entry: &Value| {
+        ["/manager", "/operation", "/subresource", "/time"]
+            .map(|pointer| text(entry, pointer).to_owned())
     };
     let size = |entry: &Value| entry.get("fieldsV1").map_or(0, |fields| fields.to_string().len());
+    // An entry that is new, has a new time or has grown belongs to a writer.
     let has_written = |entry: &&Value| {
-        before.iter().all(|it| owner(it) != owner(entry) || size(it) < size(entry))
+        before
+            .iter()
+            .all(|earlier| identity(earlier) != identity(entry) || size(earlier) < size(entry))
     };
     let writers = items(new, "/metadata/managedFields").iter().filter(has_written);
     writers.max_by_key(|entry| text(entry, "/time")).map_or("", |entry| text(entry, "/manager"))
@@ -130,9 +127,9 @@ mod tests {
 
     #[test]
     fn one_line_of_a_file_is_shown_with_its_context() {
-        let file = String::from_iter((0..60).map(|it| format!("line {it}\n")));
+        let file = String::from_iter((0..60).map(|number| format!("line {number}\n")));
         let [old, new] =
-            [file.clone(), file.replace("line 30", "other")].map(|it| json!({"a": it}));
+            [file.clone(), file.replace("line 30", "other")].map(|text| json!({"a": text}));
         let shown = fields(&old, &new)[0].to_string();
         assert!(
             shown.contains("    -line 30\n    +other\n") && shown.lines().count() == 10,
@@ -147,7 +144,7 @@ mod tests {
         let new = secret("2", json!({"a": "hunter2", "b": "same"}), json!({"applied": "hunter2"}));
         let mut all = fields(&old, &new);
         assert_eq!(
-            Vec::from_iter(all.iter().map(|it| &it.path)),
+            Vec::from_iter(all.iter().map(|field| &field.path)),
             ["data.a", "metadata.annotations"]
         );
         all.iter_mut().for_each(Field::redact);

@@ -1,4 +1,4 @@
-//! What a key in etcd says about its object.
+//! What a key in etcd says about its object. A key is `PREFIX/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// The API server's own records, which are no objects.
 const INTERNAL: [&str; 3] = ["masterleases", "peerserverleases", "ranges"];
 
-/// What describes the present, or would act again. Each has its group, if that is in its keys.
+/// The resources whose objects describe the present, or would act again if they came back.
 const TRANSIENT: [&str; 10] = [
     "events",
     "nodes",
@@ -22,7 +22,7 @@ const TRANSIENT: [&str; 10] = [
     "etcdrestores.etcd.database.coreos.com",
 ];
 
-/// What the controllers of Kubernetes create and delete as they go.
+/// The resources whose objects the controllers of Kubernetes create and delete as they go.
 const REPLACEABLE: [&str; 7] = [
     "pods",
     "replicasets",
@@ -33,7 +33,8 @@ const REPLACEABLE: [&str; 7] = [
     "apiservices.apiregistration.k8s.io",
 ];
 
-const DEFINITIONS: (&str, &str) = ("customresourcedefinitions", "apiextensions.k8s.io");
+const DEFINITIONS: &str = "customresourcedefinitions";
+const DEFINITIONS_GROUP: &str = "apiextensions.k8s.io";
 
 /// The place of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize, Serialize)]
@@ -53,17 +54,26 @@ impl Key {
     #[must_use]
     pub fn parse(key: &[u8], prefix: &str) -> Option<Self> {
         let path = str::from_utf8(key).ok()?.strip_prefix(prefix)?.strip_prefix('/')?;
-        let renamed = RENAMED.iter().find_map(|(dir, it)| Some((*it, path.strip_prefix(dir)?)));
+        let renamed =
+            RENAMED.iter().find_map(|(dir, resource)| Some((*resource, path.strip_prefix(dir)?)));
         let (first, rest) = renamed.or_else(|| path.split_once('/'))?;
+        if INTERNAL.contains(&first) {
+            return None;
+        }
         // Only the name of an API group has a dot.
-        let (group, (resource, rest)) = match first.contains('.') {
-            true => (first, rest.split_once('/')?),
-            false => ("", (first, rest)),
-        };
+        let group = if first.contains('.') { first } else { "" };
+        let (resource, rest) = if group.is_empty() { (first, rest) } else { rest.split_once('/')? };
         let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
-        let [resource, group, namespace, name] =
-            [resource, group, namespace, name].map(str::to_owned);
-        Some(Self { resource, group, namespace, name }).filter(|_| !INTERNAL.contains(&first))
+        Some(Self { namespace: namespace.into(), ..Self::cluster_scoped(resource, group, name) })
+    }
+
+    fn cluster_scoped(resource: &str, group: &str, name: &str) -> Self {
+        Self {
+            resource: resource.into(),
+            group: group.into(),
+            namespace: String::new(),
+            name: name.into(),
+        }
     }
 
     /// Whether it is of this built-in resource.
@@ -75,7 +85,22 @@ impl Key {
     /// Whether it is a CustomResourceDefinition's.
     #[must_use]
     pub fn is_definition(&self) -> bool {
-        (&*self.resource, &*self.group) == DEFINITIONS
+        self.resource == DEFINITIONS && self.group == DEFINITIONS_GROUP
+    }
+
+    /// Whether it is a namespace or a definition, whose deletion takes the objects in it.
+    pub(crate) fn is_container(&self) -> bool {
+        self.is("namespaces") || self.is_definition()
+    }
+
+    /// Whether its resource is in an API group that is not Kubernetes's own.
+    pub(crate) fn is_custom(&self) -> bool {
+        !self.group.is_empty() && !self.group.ends_with(".k8s.io")
+    }
+
+    /// Whether its deletion takes other objects, or the data in a volume.
+    pub(crate) fn holds_data(&self) -> bool {
+        self.is_container() || self.is("persistentvolumeclaims") || self.is("persistentvolumes")
     }
 
     /// Whether its resource is in this API group.
@@ -91,9 +116,8 @@ impl Key {
     }
 
     pub(crate) fn is_transient(&self) -> bool {
-        // Those are the pods in which the past is read.
-        TRANSIENT.contains(&&*self.qualified())
-            || self.is("pods") && self.name.starts_with("etcd-past-")
+        let reads_the_past = self.is("pods") && self.name.starts_with("etcd-past-");
+        reads_the_past || TRANSIENT.contains(&&*self.qualified())
     }
 
     pub(crate) fn is_replaceable(&self) -> bool {
@@ -102,21 +126,29 @@ impl Key {
 
     /// Its namespace and its definition, without which it cannot exist.
     pub(crate) fn containers(&self) -> Vec<Self> {
-        let of = |(resource, group): (&str, &str), name: String| Self {
-            resource: resource.into(),
-            group: group.into(),
-            namespace: String::new(),
-            name,
-        };
-        let namespace = Some(self.namespace.clone()).filter(|it| !it.is_empty());
-        let definition = (!self.group.is_empty()).then(|| of(DEFINITIONS, self.qualified()));
-        namespace.map(|it| of(("namespaces", ""), it)).into_iter().chain(definition).collect()
+        let mut containers = Vec::new();
+        if !self.namespace.is_empty() {
+            containers.push(Self::cluster_scoped("namespaces", "", &self.namespace));
+        }
+        if !self.group.is_empty() {
+            containers.push(Self::cluster_scoped(
+                DEFINITIONS,
+                DEFINITIONS_GROUP,
+                &self.qualified(),
+            ));
+        }
+        containers
     }
 
     /// The Helm release of which it stores a revision.
     pub(crate) fn release(&self) -> Option<&str> {
         let name = self.name.strip_prefix("sh.helm.release.v1.").filter(|_| self.is("secrets"))?;
         Some(name.rsplit_once(".v")?.0)
+    }
+
+    /// The number of that revision.
+    pub(crate) fn release_revision(&self) -> Option<u64> {
+        self.name.rsplit_once(".v")?.1.parse().ok()
     }
 
     /// Its arguments for kubectl, such as `configmaps/web -n shop`.

@@ -1,10 +1,21 @@
-//! Finds the accidents among a cluster's changes, and what undoes them (see `docs/design/undo.md`).
+//! Finds the accidents among a cluster's changes, and what undoes them. It does no IO.
 //!
-//! The [`Journal`] has the changes, as far as keys and metadata tell them. `burst` groups its
-//! deletions, `select` chooses those that a [`Query`] means, and `summary` lists all changes. `object`,
-//! `order` and `diff` are about whole objects, as an API server has read them.
+//! The first steps need only keys and metadata, and run in the pod that reads the backup:
+//!
+//! 1. `journal` turns etcd's records into [`Deletion`]s and edits.
+//! 2. `churn` marks the changes that clients make all the time.
+//! 3. `cause` finds the deletions that others follow from, such as that of their namespace.
+//! 4. `burst` groups the deletions that are not routine by time. Each burst may be an accident.
+//! 5. `summary` lists the changes for `history`. For `undelete`, `select` chooses the deletions that
+//!    a [`Query`] means, and `candidates` those that the plugin needs to repeat that choice.
+//!
+//! `object`, `order` and `diff` run in the plugin, on whole objects that an API server has read.
 
 mod burst;
+mod candidates;
+mod cause;
+mod change;
+mod churn;
 pub mod diff;
 mod journal;
 pub mod json;
@@ -15,17 +26,21 @@ mod order;
 mod query;
 mod resource;
 mod select;
+mod selector;
 mod summary;
 #[cfg(test)]
 mod tests;
 
 pub use burst::classify;
-pub use journal::{Changes, Deletion, Journal};
+pub use candidates::candidates;
+pub use change::{Burst, Changes, Deletion, Verb};
+pub use journal::Journal;
 pub use key::Key;
 pub use meta::Meta;
 pub use object::Object;
 pub use order::in_order;
-pub use query::{Kind, Pattern, Query, Selector, SelectorError};
+pub use query::{Kind, Pattern, Query};
 pub use resource::{Resource, encode};
-pub use select::{Scope, Selection, candidates, select};
-pub use summary::{Event, Summary, Verb, summarize};
+pub use select::{Scope, Selection, select};
+pub use selector::{Selector, SelectorError};
+pub use summary::{Event, Summary, churn_among, summarize};

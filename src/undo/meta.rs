@@ -1,17 +1,40 @@
 //! The metadata of a stored object, which is laid out alike in every kind and version.
+//!
+//! Built-in objects are stored as protobuf, and custom resources as JSON. The types here decode both.
 
 use std::collections::BTreeMap;
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use etcd_operator_etcd::db::field;
+use etcd_operator_types::Timestamp;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::key::Key;
-use crate::query::Selector;
+use crate::selector::Selector;
 
-/// Like claims and volumes, these built-in resources have a status, in field 3, and no generation.
+/// The numbers of protobuf fields, from the files `generated.proto` of Kubernetes.
+mod tag {
+    pub(super) const ENVELOPE_TYPE: u32 = 1;
+    pub(super) const ENVELOPE_OBJECT: u32 = 2;
+    pub(super) const TYPE_KIND: u32 = 2;
+    pub(super) const METADATA: u32 = 1;
+    pub(super) const SPEC: u32 = 2;
+    pub(super) const STATUS: u32 = 3;
+    pub(super) const CLAIM_VOLUME_NAME: u32 = 3;
+    pub(super) const VOLUME_CLAIM_REF: u32 = 4;
+    pub(super) const ROLE_AGGREGATION_RULE: u32 = 3;
+    pub(super) const POD_PHASE: u32 = 1;
+    pub(super) const JOB_CONDITIONS: u32 = 1;
+    pub(super) const CONDITION_TYPE: u32 = 1;
+    /// No object, and no spec of a claim or a volume, has a higher one.
+    pub(super) const HIGHEST: u32 = 15;
+}
+
+const PROTOBUF_MAGIC: &[u8] = b"k8s\0";
+
+/// Like claims and volumes, these built-in resources have a status and no generation.
 const WITH_STATUS: [&str; 4] =
     ["services", "namespaces", "resourcequotas", "horizontalpodautoscalers"];
 
@@ -33,7 +56,7 @@ const BOOKKEEPING: [&str; 10] = [
 pub(crate) const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 
 pub(crate) fn is_bookkeeping(annotation: &str) -> bool {
-    BOOKKEEPING.iter().any(|it| annotation.starts_with(it))
+    BOOKKEEPING.iter().any(|start| annotation.starts_with(start))
 }
 
 /// What is needed to tell an accident from routine.
@@ -58,6 +81,11 @@ pub struct Meta {
     /// A digest of all that is neither status nor bookkeeping.
     #[serde(skip)]
     pub(crate) digest: u64,
+    /// A digest of the names of the field managers that have written last.
+    #[serde(skip)]
+    pub(crate) writer: u64,
+    #[serde(skip)]
+    pub(crate) creation_time: Option<Timestamp>,
 }
 
 /// `metav1.ObjectMeta`.
@@ -68,18 +96,43 @@ struct ObjectMeta {
     uid: String,
     #[prost(int64, tag = "7")]
     generation: i64,
-    #[prost(bytes = "vec", optional, tag = "9")]
-    #[serde(skip)]
-    deleted: Option<Vec<u8>>,
-    /// The same in JSON. No message has this tag.
-    #[prost(string, optional, tag = "999")]
-    deletion_timestamp: Option<String>,
+    #[prost(message, optional, tag = "8")]
+    creation_timestamp: Option<Time>,
+    #[prost(message, optional, tag = "9")]
+    deletion_timestamp: Option<Time>,
     #[prost(btree_map = "string, string", tag = "11")]
     labels: BTreeMap<String, String>,
     #[prost(btree_map = "string, string", tag = "12")]
     annotations: BTreeMap<String, String>,
     #[prost(message, repeated, tag = "13")]
     owner_references: Vec<Owner>,
+    #[prost(message, repeated, tag = "17")]
+    managed_fields: Vec<FieldManager>,
+}
+
+/// `metav1.Time`, which is a text in JSON.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Message, Deserialize)]
+#[serde(from = "String")]
+struct Time {
+    #[prost(uint64, tag = "1")]
+    seconds: u64,
+}
+
+impl From<String> for Time {
+    fn from(text: String) -> Self {
+        Self { seconds: Timestamp::parse(&text).map_or(0, |time| time.as_millis() / 1000) }
+    }
+}
+
+#[derive(Clone, PartialEq, Message, Deserialize)]
+#[serde(default)]
+struct FieldManager {
+    #[prost(string, tag = "1")]
+    manager: String,
+    #[prost(message, optional, tag = "4")]
+    time: Option<Time>,
+    #[prost(string, tag = "8")]
+    subresource: String,
 }
 
 #[derive(Clone, PartialEq, Message, Deserialize)]
@@ -109,18 +162,20 @@ struct Json {
 impl Meta {
     /// Returns `None` for a value that only an API server can read, such as an encrypted one.
     pub(crate) fn of_stored(key: &Key, value: &[u8], selector: &Selector) -> Option<Self> {
-        let Some(envelope) = value.strip_prefix(b"k8s\0") else {
+        let Some(envelope) = value.strip_prefix(PROTOBUF_MAGIC) else {
             let Json { kind, metadata } = serde_json::from_slice(value).ok()?;
             return Some(Self::new(&kind, metadata, &[], selector));
         };
-        let (kind, object) = (first(first(envelope, 1)?, 2)?, first(envelope, 2)?);
-        let metadata = ObjectMeta::decode(first(object, 1)?).ok()?;
+        let kind = first(first(envelope, tag::ENVELOPE_TYPE)?, tag::TYPE_KIND)?;
+        let object = first(envelope, tag::ENVELOPE_OBJECT)?;
+        let metadata = ObjectMeta::decode(first(object, tag::METADATA)?).ok()?;
+        // A generation changes with the content, so it can stand for that in the digest.
         let content = if metadata.generation == 0 { content(key, object) } else { Vec::new() };
         let meta = Self::new(str::from_utf8(kind).ok()?, metadata, &content, selector);
-        Some(Self { expires: key.is("jobs") && expires(object) == Some(true), ..meta })
+        Some(Self { expires: key.is("jobs") && is_expiring_job(object), ..meta })
     }
 
-    /// That of an object as an API server returns it.
+    /// The metadata of an object as an API server returns it.
     #[must_use]
     pub fn of_object(object: &Value, selector: &Selector) -> Option<Self> {
         let Json { kind, metadata } = Json::deserialize(object).ok()?;
@@ -129,14 +184,13 @@ impl Meta {
 
     fn new(kind: &str, mut meta: ObjectMeta, content: &[&[u8]], selector: &Selector) -> Self {
         meta.annotations.retain(|name, _| !is_bookkeeping(name));
-        let mut digest = DefaultHasher::new();
-        (meta.generation, &meta.labels, &meta.annotations, content).hash(&mut digest);
         let label = |name: &str| meta.labels.get(name).map_or("", String::as_str);
         let is_uninstalled = label("owner") == "helm" && label("status").starts_with("uninstall");
         let release = |part| meta.annotations.get(&format!("meta.helm.sh/release-{part}")).cloned();
         // A claim that outlives its pod has data, so its deletion is never routine.
-        let is_controller =
-            |it: &Owner| it.controller && (kind != "PersistentVolumeClaim" || it.kind == "Pod");
+        let is_controller = |owner: &Owner| {
+            owner.controller && (kind != "PersistentVolumeClaim" || owner.kind == "Pod")
+        };
         Self {
             kind: kind.to_lowercase(),
             has_controller: meta.owner_references.iter().any(is_controller)
@@ -144,39 +198,70 @@ impl Meta {
             release: release("namespace").zip(release("name")),
             is_selected: selector.matches(&meta.labels),
             expires: false,
-            is_terminating: meta.deleted.is_some()
-                || meta.deletion_timestamp.is_some()
-                || is_uninstalled,
-            digest: digest.finish(),
-            owners: meta.owner_references.into_iter().map(|it| it.uid).collect(),
+            is_terminating: meta.deletion_timestamp.is_some() || is_uninstalled,
+            digest: digest((meta.generation, &meta.labels, &meta.annotations, content)),
+            writer: digest(last_writers(&meta.managed_fields)),
+            creation_time: meta
+                .creation_timestamp
+                .map(|time| Timestamp::from_millis(time.seconds.saturating_mul(1000))),
+            owners: meta.owner_references.into_iter().map(|owner| owner.uid).collect(),
             uid: meta.uid,
         }
     }
 }
 
+fn digest(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// The managers that have last written anything but the status. Their times are whole seconds.
+fn last_writers(managers: &[FieldManager]) -> Vec<&str> {
+    let writers = || managers.iter().filter(|entry| entry.subresource != "status");
+    let last = writers().filter_map(|entry| entry.time).max();
+    writers().filter(|entry| entry.time == last).map(|entry| entry.manager.as_str()).collect()
+}
+
 /// The fields of a built-in object that its user writes.
 fn content<'a>(key: &Key, object: &'a [u8]) -> Vec<&'a [u8]> {
-    let spec_without = |binding: u32| {
-        let spec = first(object, 2).unwrap_or_default();
-        (1..=15).filter(|tag| *tag != binding).flat_map(|tag| field(spec, tag)).collect()
-    };
-    match () {
-        // Those are `volumeName` and `claimRef`.
-        () if key.is("persistentvolumeclaims") => spec_without(3),
-        () if key.is("persistentvolumes") => spec_without(4),
-        () if WITH_STATUS.iter().any(|it| key.is(it)) => field(object, 2),
-        // A controller writes the rules of a role that has an `aggregationRule`.
-        () if key.is("clusterroles") && first(object, 3).is_some() => field(object, 3),
-        () => (2..=8).flat_map(|tag| field(object, tag)).collect(),
+    let spec = || first(object, tag::SPEC).unwrap_or_default();
+    if key.is("persistentvolumeclaims") {
+        fields_except(spec(), tag::CLAIM_VOLUME_NAME)
+    } else if key.is("persistentvolumes") {
+        fields_except(spec(), tag::VOLUME_CLAIM_REF)
+    } else if WITH_STATUS.iter().any(|resource| key.is(resource)) {
+        vec![spec()]
+    } else if key.is("clusterroles")
+        && let Some(rule) = first(object, tag::ROLE_AGGREGATION_RULE)
+    {
+        // A controller writes the rules of an aggregated role.
+        vec![rule]
+    } else {
+        fields_except(object, tag::METADATA)
     }
+}
+
+fn fields_except(message: &[u8], ignored: u32) -> Vec<&[u8]> {
+    (1..=tag::HIGHEST).filter(|tag| *tag != ignored).flat_map(|tag| field(message, tag)).collect()
 }
 
 fn first(message: &[u8], tag: u32) -> Option<&[u8]> {
     field(message, tag).into_iter().next()
 }
 
-fn expires(job: &[u8]) -> Option<bool> {
-    JobSpec::decode(first(job, 2)?).ok()?.ttl_seconds_after_finished?;
-    let mut conditions = field(first(job, 3)?, 1).into_iter().filter_map(|it| first(it, 1));
-    Some(conditions.any(|it| it == b"Complete" || it == b"Failed"))
+/// Whether a Job has finished, and has a time to live.
+fn is_expiring_job(job: &[u8]) -> bool {
+    let spec = JobSpec::decode(first(job, tag::SPEC).unwrap_or_default()).unwrap_or_default();
+    let conditions = field(first(job, tag::STATUS).unwrap_or_default(), tag::JOB_CONDITIONS);
+    let is_end =
+        |condition| matches!(first(condition, tag::CONDITION_TYPE), Some(b"Complete" | b"Failed"));
+    spec.ttl_seconds_after_finished.is_some() && conditions.into_iter().any(is_end)
+}
+
+/// Whether the containers of a stored Pod have ended for good.
+pub(crate) fn is_finished_pod(stored: &[u8]) -> bool {
+    let Some(envelope) = stored.strip_prefix(PROTOBUF_MAGIC) else { return false };
+    let path = [tag::ENVELOPE_OBJECT, tag::STATUS, tag::POD_PHASE];
+    matches!(path.into_iter().try_fold(envelope, first), Some(b"Succeeded" | b"Failed"))
 }

@@ -44,32 +44,45 @@ fn rank(object: &Object) -> usize {
 /// controller would create an empty one.
 #[must_use]
 pub fn in_order(mut objects: Vec<Object>) -> Vec<Object> {
-    fn visit(uid: &str, rest: &mut BTreeMap<String, Object>, sorted: &mut Vec<Object>) {
-        let Some(object) = rest.remove(uid) else { return };
-        for uid in owners(&object.value) {
-            if rest.get(uid).is_some_and(|owner| rank(owner) == rank(&object)) {
-                visit(uid, rest, sorted);
-            }
-        }
-        sorted.push(object);
+    remove_recreated(&mut objects);
+    objects.sort_by_cached_key(|object| {
+        (rank(object), object.namespace().to_owned(), object.to_string())
+    });
+
+    let uids: Vec<String> = objects.iter().map(|object| object.uid().to_owned()).collect();
+    let mut rest = uids.iter().cloned().zip(objects).collect();
+    let mut sorted = Vec::new();
+    for uid in &uids {
+        move_after_owners(uid, &mut rest, &mut sorted);
     }
-    // If controllers will recreate all owners of an object, they will recreate the object too.
-    let mut skipped = HashSet::new();
-    loop {
-        let is_skipped = |it: &mut Object| {
-            let mut all = owners(&it.value).peekable();
-            let is_orphan = all.peek().is_some() && all.all(|uid| skipped.contains(uid));
-            !it.is_named && (it.is_recreated() || is_orphan)
-        };
-        let more = Vec::from_iter(objects.extract_if(.., is_skipped).map(|it| it.uid().to_owned()));
-        if more.is_empty() {
-            break;
-        }
-        skipped.extend(more);
-    }
-    objects.sort_by_cached_key(|it| (rank(it), it.namespace().to_owned(), it.to_string()));
-    let uids = Vec::from_iter(objects.iter().map(|it| it.uid().to_owned()));
-    let (mut rest, mut sorted) = (uids.iter().cloned().zip(objects).collect(), Vec::new());
-    uids.iter().for_each(|uid| visit(uid, &mut rest, &mut sorted));
     sorted
+}
+
+/// If controllers will recreate all owners of an object, they will recreate the object too.
+fn remove_recreated(objects: &mut Vec<Object>) {
+    let mut removed = HashSet::new();
+    loop {
+        let is_recreated = |object: &mut Object| {
+            let mut owners = owners(&object.value).peekable();
+            let are_owners_recreated =
+                owners.peek().is_some() && owners.all(|uid| removed.contains(uid));
+            !object.is_named && (object.is_recreated() || are_owners_recreated)
+        };
+        let more: Vec<Object> = objects.extract_if(.., is_recreated).collect();
+        if more.is_empty() {
+            return;
+        }
+        removed.extend(more.iter().map(|object| object.uid().to_owned()));
+    }
+}
+
+/// Moves an object from `rest` to the end of `sorted`, preceded by its owners of the same rank.
+fn move_after_owners(uid: &str, rest: &mut BTreeMap<String, Object>, sorted: &mut Vec<Object>) {
+    let Some(object) = rest.remove(uid) else { return };
+    for uid in owners(&object.value) {
+        if rest.get(uid).is_some_and(|owner| rank(owner) == rank(&object)) {
+            move_after_owners(uid, rest, sorted);
+        }
+    }
+    sorted.push(object);
 }

@@ -22,18 +22,24 @@ impl Resource {
     pub fn named<'a>(all: &'a [Self], word: &str) -> Vec<&'a Self> {
         let word = word.to_lowercase();
         let (name, group) = word.split_once('.').unwrap_or((&word, ""));
-        let found = all.iter().find(|it| {
-            let mut versions = it.versions.iter();
-            let without_version = versions.find_map(|it| group.strip_prefix(it)?.strip_prefix('.'));
-            let is_named = it.plural == name
-                || it.kind.eq_ignore_ascii_case(name)
-                || it.short_names.iter().any(|it| it == name);
-            is_named && it.group.starts_with(without_version.unwrap_or(group))
-        });
-        match found {
-            Some(found) => vec![found],
-            None => all.iter().filter(|it| it.categories.contains(&word)).collect(),
+        match all.iter().find(|resource| resource.is_called(name) && resource.is_in(group)) {
+            Some(resource) => vec![resource],
+            None => all.iter().filter(|resource| resource.categories.contains(&word)).collect(),
         }
+    }
+
+    fn is_called(&self, name: &str) -> bool {
+        self.plural == name
+            || self.kind.eq_ignore_ascii_case(name)
+            || self.short_names.iter().any(|short_name| short_name == name)
+    }
+
+    /// `group` may be abbreviated, and may start with a version.
+    fn is_in(&self, group: &str) -> bool {
+        let mut versions = self.versions.iter();
+        let without_version =
+            versions.find_map(|version| group.strip_prefix(version)?.strip_prefix('.'));
+        self.group.starts_with(without_version.unwrap_or(group))
     }
 
     /// Whether an object with this key is one of its own.
@@ -50,7 +56,8 @@ impl Resource {
 
     /// Its API versions, such as `apps/v1`.
     pub fn api_versions(&self) -> impl Iterator<Item = String> {
-        let joined = |it| format!("{}/{it}", self.group).trim_start_matches('/').to_owned();
+        let joined =
+            |version| format!("{}/{version}", self.group).trim_start_matches('/').to_owned();
         self.versions.iter().map(joined)
     }
 

@@ -1,12 +1,23 @@
-//! Chooses the deletions that a query means, with all that went because of them.
+//! Chooses the deletions that `undelete` undoes, and those that it only mentions.
+//!
+//! What comes back with a named object is decided by cause, never by time: a namespace brings what
+//! its deletion took, and not what was deleted a second earlier. That earlier deletion may be part of
+//! the same `kubectl delete -f`, or a revocation. Only the user knows, so it is mentioned.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet, VecDeque};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::journal::Deletion;
+use crate::cause::{Indexed, causes};
+use crate::change::{Burst, Deletion, elapsed};
 use crate::key::Key;
 use crate::query::{Kind, Pattern, Query};
+
+/// What was deleted in a namespace up to so long before the namespace itself is mentioned.
+const SHORTLY_BEFORE: Duration = Duration::from_secs(600);
+/// At most so many of those deletions are mentioned, because the pod's answer has a limit.
+const MOST_EARLIER: usize = 1000;
 
 /// Which deletions count.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -21,178 +32,255 @@ pub enum Scope {
     Objects,
 }
 
-/// Indexes of deletions.
+impl Scope {
+    pub(crate) fn contains(self, deletion: &Deletion) -> bool {
+        match self {
+            Self::Between(first, last) => (first..=last).contains(&deletion.listed_at()),
+            Self::Last | Self::Objects => true,
+        }
+    }
+}
+
+/// The result of [`select`], as indexes of deletions.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Selection {
-    /// Those that the query names.
+    /// The deletions that the query names.
     pub named: BTreeSet<usize>,
-    /// Those to undo: the named ones, what went with them, and what they need.
+    /// The deletions to undo: the named ones, what they have caused, and the needed ones.
     pub chosen: BTreeSet<usize>,
-    /// Those of the chosen that are only needed.
+    /// The namespaces and definitions that are chosen only because other objects need them.
     pub needed: Vec<usize>,
-    /// Those of other objects in the same bursts.
+    /// Not chosen: the other objects of the same bursts.
     pub related: Vec<usize>,
-    /// The other deletions of the named objects.
+    /// Not chosen: what earlier bursts took from a named namespace, shortly before it was deleted.
+    pub earlier: Vec<usize>,
+    /// Not chosen: the last deletions of the objects that have come back since, and were deleted again.
+    pub deleted_again: Vec<usize>,
+    /// Not chosen: the other deletions of the named objects.
     pub repeated: Vec<usize>,
 }
 
 /// The deletions must be [classified](crate::classify).
 #[must_use]
 pub fn select(all: &[Deletion], query: &Query, scope: Scope) -> Selection {
-    let mut chosen = BTreeMap::<&Key, usize>::new();
-    for (index, it) in query.patterns.iter().flat_map(|it| named(all, query, it, scope)) {
-        chosen.entry(&it.key).or_insert(index);
-    }
-    let named = BTreeSet::from_iter(chosen.values().copied());
-    let is_release = query.patterns.iter().any(|it| it.kind == Kind::Release);
-    let indexed = || all.iter().enumerate();
-    loop {
-        let before = chosen.len();
-        let cause = |key: &Key| all.get(*chosen.get(key)?);
-        let causes = Vec::from_iter(chosen.keys().filter_map(|it| cause(it)));
-        let owners: HashMap<_, _> =
-            causes.iter().filter_map(|it| Some((&it.meta.as_ref()?.uid, *it))).collect();
-        let records = causes.iter().filter(|_| is_release);
-        let releases = Vec::from_iter(records.filter_map(|it| Some((it.key.release()?, *it))));
-        // Whether it went with one of them, and then whether it went before that.
-        let went_with = |it: &Deletion| {
-            let is_near = |cause: &&Deletion| cause.burst == it.burst && !it.is_routine;
-            let owned = it.meta.iter().flat_map(|it| &it.owners).filter_map(|it| owners.get(it));
-            let is_its = |(name, record): &&(&str, &Deletion)| {
-                let release = it.meta.as_ref().and_then(|it| it.release.as_ref());
-                release.is_some_and(|it| (&it.0, &*it.1) == (&record.key.namespace, *name))
-            };
-            let installed = releases.iter().filter(is_its).map(|(_, record)| record);
-            // A span's deletions count from where `history` has seen them, which may be their end.
-            let is_in_span = matches!(scope, Scope::Between(first, _) if first <= it.began);
-            let installed = installed.filter(|cause| cause.began <= it.began || is_in_span);
-            let owned = owned.filter(|cause| cause.began <= it.began || is_near(cause));
-            let containers = it.key.containers().into_iter().filter_map(|it| cause(&it));
-            let containers = containers.filter(|it| is_near(it) || scope == Scope::Objects);
-            owned
-                .chain(installed)
-                .copied()
-                .chain(containers)
-                .map(|cause| it.began < cause.began)
-                .min()
-        };
-        let more = indexed().filter(|(_, it)| !it.key.is_transient());
-        let mut more =
-            Vec::from_iter(more.filter_map(|(index, it)| Some((went_with(it)?, index, it))));
-        // An object that was replaced just before the accident is wanted as it was last.
-        more.sort_by_key(|&(is_before, _, it)| {
-            (is_before, if is_before { -it.began } else { it.began })
-        });
-        for (_, index, it) in more {
-            chosen.entry(&it.key).or_insert(index);
-        }
-        if chosen.len() == before {
-            break;
-        }
-    }
-    // A namespace or a definition that is only needed brings back no other objects.
-    let mut needed = HashMap::new();
-    for it in chosen.values().filter_map(|it| all.get(*it)) {
-        needed.extend(it.key.containers().into_iter().map(|key| (key, it.began)));
-    }
-    let mut only_needed = Vec::new();
-    for (index, it) in indexed() {
-        let is_needed = needed.get(&it.key).is_some_and(|at| it.ended.is_none_or(|it| it >= *at));
-        if is_needed && !chosen.contains_key(&it.key) {
-            chosen.insert(&it.key, index);
-            only_needed.push(index);
-        }
-    }
-
-    let of =
-        |indexes: &BTreeSet<usize>| Vec::from_iter(indexes.iter().filter_map(|it| all.get(*it)));
-    let bursts: HashSet<_> =
-        of(&named).iter().filter(|it| !it.is_routine).map(|it| it.burst).collect();
-    let is_related = |it: &Deletion| {
-        let is_whole = matches!(scope, Scope::Between(first, last) if first <= it.burst.0 && it.burst.1 <= last);
-        // A span that holds the whole burst has been narrowed on purpose, unless by the namespace.
-        let is_left_out = is_whole && query.patterns.iter().any(|it| it.kind != Kind::Any);
-        bursts.contains(&it.burst) && !it.is_routine && !it.is_derived() && !is_left_out
-    };
-    let related = indexed().filter(|(_, it)| !chosen.contains_key(&it.key) && is_related(it));
-    let keys: HashSet<_> = of(&named).into_iter().map(|it| &it.key).collect();
-    let repeated = indexed()
-        .filter(|(index, it)| keys.contains(&it.key) && !it.is_pending && !named.contains(index));
+    let mut choice = Choice { all, query, scope, chosen: BTreeMap::new() };
+    let named = choice.add_named();
+    let deleted_again = choice.add_consequences(&named);
+    let needed = choice.add_needed_containers();
+    let related = choice.related(&named, &deleted_again);
     Selection {
-        related: related.map(|(index, _)| index).filter(|_| scope != Scope::Objects).collect(),
-        repeated: repeated.map(|(index, _)| index).collect(),
-        chosen: chosen.into_values().collect(),
-        needed: only_needed,
-        named,
+        named: named.iter().map(|(index, _)| *index).collect(),
+        chosen: choice.chosen.values().map(|(index, _)| *index).collect(),
+        earlier: choice.earlier(&named, &related),
+        repeated: choice.repeated(&named),
+        deleted_again: deleted_again.into_values().collect(),
+        needed,
+        related,
     }
 }
 
-/// The deletions that a pattern names. Of those of one key, the one to undo comes first.
-fn named<'a>(
+/// A selection while it is made.
+struct Choice<'a> {
     all: &'a [Deletion],
-    query: &Query,
-    pattern: &Pattern,
+    query: &'a Query,
     scope: Scope,
-) -> Vec<(usize, &'a Deletion)> {
-    let is_named = pattern.name.is_some() && pattern.kind != Kind::Release;
-    let is_meant = |it: &Deletion| {
-        let is_asked = is_named || it.key.is_transient() && pattern.kind != Kind::Any;
-        let has_labels = it.meta.as_ref().map_or(query.selector.is_empty(), |it| it.is_selected);
-        (is_asked || !it.is_routine)
-            && !it.is_pending
-            && has_labels
-            && may_be_named(it, pattern, scope)
-    };
-    let mut found = Vec::from_iter(all.iter().enumerate().filter(|(_, it)| is_meant(it)));
-    if scope == Scope::Last {
-        let last = found.last().map(|(_, it)| it.burst);
-        found.retain(|(_, it)| is_named || Some(it.burst) == last);
-        if is_named {
+    /// An object can come back only once, so each key has one deletion.
+    chosen: BTreeMap<&'a Key, Indexed<'a>>,
+}
+
+impl<'a> Choice<'a> {
+    /// Chooses a deletion, unless another of its key is chosen. Returns whether it did.
+    fn choose(&mut self, (index, deletion): Indexed<'a>) -> bool {
+        let is_new = !self.is_chosen(deletion);
+        if is_new {
+            self.chosen.insert(&deletion.key, (index, deletion));
+        }
+        is_new
+    }
+
+    fn is_chosen(&self, deletion: &Deletion) -> bool {
+        self.chosen.contains_key(&deletion.key)
+    }
+
+    fn find(&self, is_wanted: impl Fn(&Deletion) -> bool) -> Vec<Indexed<'a>> {
+        self.all.iter().enumerate().filter(|(_, deletion)| is_wanted(deletion)).collect()
+    }
+
+    /// Step 1: chooses and returns the deletions that the query names.
+    fn add_named(&mut self) -> Vec<Indexed<'a>> {
+        let mut named: Vec<_> =
+            self.query.patterns.iter().flat_map(|pattern| self.named_by(pattern)).collect();
+        named.retain(|deletion| self.choose(*deletion));
+        named
+    }
+
+    /// If a key has several deletions, the one to undo comes first.
+    fn named_by(&self, pattern: &Pattern) -> Vec<Indexed<'a>> {
+        let mut found = self.find(|deletion| self.is_meant(pattern, deletion));
+        if self.scope != Scope::Last {
+            return found;
+        }
+        if pattern.names_one_object() {
             found.reverse();
+        } else if let Some(&(_, last)) = found.last() {
+            found.retain(|(_, deletion)| match last.burst {
+                Some(burst) => deletion.burst == Some(burst),
+                None => deletion.began == last.began,
+            });
+        }
+        found
+    }
+
+    fn is_meant(&self, pattern: &Pattern, deletion: &Deletion) -> bool {
+        // A routine deletion must be asked for by its name, and a transient object at least by its kind.
+        let is_specific_enough = if pattern.names_one_object() {
+            true
+        } else if deletion.key.is_transient() {
+            pattern.kind != Kind::Any
+        } else {
+            deletion.burst.is_some() || self.scope == Scope::Objects
+        };
+        let has_labels = match &deletion.meta {
+            Some(meta) => meta.is_selected,
+            None => self.query.selector.is_empty(),
+        };
+        is_specific_enough
+            && has_labels
+            && !deletion.is_pending
+            && self.scope.contains(deletion)
+            && pattern.matches(&deletion.key, deletion.meta.as_ref())
+    }
+
+    /// Step 2: chooses what the named deletions have caused, what that has caused, and so on.
+    ///
+    /// An object that has come back since and was deleted again may have been removed on purpose. It is
+    /// left out, unless the user has given a span. Returns the last deletion of each such object.
+    fn add_consequences(&mut self, named: &[Indexed<'a>]) -> BTreeMap<&'a Key, usize> {
+        let mut consequences = self.direct_consequences(named);
+        let real = self.find(|deletion| !deletion.is_pending && !deletion.is_derived());
+        let last_deletions: HashMap<&Key, Indexed<'_>> =
+            real.into_iter().map(|(index, deletion)| (&deletion.key, (index, deletion))).collect();
+
+        let mut deleted_again = BTreeMap::new();
+        let mut open: VecDeque<usize> = named.iter().map(|(index, _)| *index).collect();
+        while let Some(cause) = open.pop_front() {
+            for (index, deletion) in consequences.remove(&cause).unwrap_or_default() {
+                if self.scope == Scope::Last
+                    && let Some(&(last_index, last)) = last_deletions.get(&deletion.key)
+                    && last_index > index
+                    && (last.root.is_none() || last.root != deletion.root)
+                {
+                    deleted_again.insert(&deletion.key, last_index);
+                } else if self.choose((index, deletion)) {
+                    open.push_back(index);
+                }
+            }
+        }
+        deleted_again.retain(|key, _| !self.chosen.contains_key(key));
+        deleted_again
+    }
+
+    /// The deletions that follow directly from the deletion with each index.
+    fn direct_consequences(&self, named: &[Indexed<'a>]) -> HashMap<usize, Vec<Indexed<'a>>> {
+        let mut consequences = HashMap::<usize, Vec<Indexed<'_>>>::new();
+        for (deletion, causes) in self.all.iter().enumerate().zip(causes(self.all)) {
+            for cause in causes {
+                consequences.entry(cause).or_default().push(deletion);
+            }
+        }
+        if self.query.patterns.iter().any(|pattern| pattern.kind == Kind::Release) {
+            for (index, record) in named {
+                consequences.entry(*index).or_default().extend(self.uninstalled_with(record));
+            }
+        }
+        for deletions in consequences.values_mut() {
+            deletions.retain(|(_, deletion)| !deletion.key.is_transient());
+        }
+        consequences
+    }
+
+    /// The objects of a Helm release that went with one of its records, and not in an upgrade.
+    fn uninstalled_with(&self, record: &Deletion) -> Vec<Indexed<'a>> {
+        let Some(release) = record.record_of() else { return Vec::new() };
+        // A namespace takes the records and the objects in any order.
+        let removal = record.root.and_then(|root| self.all.get(root)).unwrap_or(record);
+        self.find(|deletion| {
+            let is_asked_for = self.scope != Scope::Last && self.scope.contains(deletion);
+            deletion.installed_by() == Some(release)
+                && (removal.was_under_way_at(deletion.began) || is_asked_for)
+        })
+    }
+
+    /// Step 3: chooses and returns the namespaces and definitions without which the chosen objects
+    /// cannot exist. These bring back no other objects.
+    fn add_needed_containers(&mut self) -> Vec<usize> {
+        let mut needed_at = HashMap::<Key, i64>::new();
+        for (_, deletion) in self.chosen.values() {
+            needed_at
+                .extend(deletion.key.containers().into_iter().map(|key| (key, deletion.began)));
+        }
+        let mut needed = self.find(|container| {
+            needed_at.get(&container.key).is_some_and(|revision| !container.ended_before(*revision))
+        });
+        needed.retain(|container| self.choose(*container));
+        indexes(needed)
+    }
+
+    /// The objects that are not chosen, although the same command may have deleted them.
+    fn related(&self, named: &[Indexed<'a>], deleted_again: &BTreeMap<&Key, usize>) -> Vec<usize> {
+        let went_together = |one: &Deletion, other: &Deletion| {
+            // One command does not delete two objects that never existed at the same time.
+            one.burst == other.burst && one.created <= other.began && other.created <= one.began
+        };
+        indexes(self.find(|deletion| {
+            deletion.is_loss()
+                && deletion.burst.is_some_and(|burst| !self.is_narrowed_on_purpose(burst))
+                && !self.is_chosen(deletion)
+                && !deleted_again.contains_key(&deletion.key)
+                && named.iter().any(|(_, named)| went_together(named, deletion))
+        }))
+    }
+
+    /// Whether the user has seen the whole burst, and has picked some kinds from it.
+    fn is_narrowed_on_purpose(&self, burst: Burst) -> bool {
+        match self.scope {
+            Scope::Last => false,
+            Scope::Objects => true,
+            Scope::Between(first, last) => {
+                let has_kind = self.query.patterns.iter().any(|pattern| pattern.kind != Kind::Any);
+                has_kind && first <= burst.first && burst.last <= last
+            }
         }
     }
-    found
+
+    /// What a named namespace lost shortly before its deletion, for example to `helm uninstall`.
+    fn earlier(&self, named: &[Indexed<'a>], related: &[usize]) -> Vec<usize> {
+        let namespaces: HashMap<&String, &Deletion> = named
+            .iter()
+            .filter(|(_, deletion)| deletion.key.is("namespaces"))
+            .map(|(_, namespace)| (&namespace.key.name, *namespace))
+            .collect();
+        let mut earlier = indexes(self.find(|deletion| {
+            let Some(namespace) = namespaces.get(&deletion.key.namespace) else { return false };
+            (namespace.created..namespace.began).contains(&deletion.began)
+                && elapsed(deletion.time, namespace.time) <= SHORTLY_BEFORE
+                && deletion.is_loss()
+                && !self.is_chosen(deletion)
+        }));
+        earlier.retain(|index| related.binary_search(index).is_err());
+        earlier.split_off(earlier.len().saturating_sub(MOST_EARLIER))
+    }
+
+    fn repeated(&self, named: &[Indexed<'a>]) -> Vec<usize> {
+        let keys: HashSet<&Key> = named.iter().map(|(_, deletion)| &deletion.key).collect();
+        let named: HashSet<usize> = named.iter().map(|(index, _)| *index).collect();
+        let mut repeated =
+            indexes(self.find(|deletion| keys.contains(&deletion.key) && !deletion.is_pending));
+        repeated.retain(|index| !named.contains(index));
+        repeated
+    }
 }
 
-fn may_be_named(deletion: &Deletion, pattern: &Pattern, scope: Scope) -> bool {
-    let is_in_scope = match scope {
-        Scope::Between(first, last) => (first..=last).contains(&deletion.began),
-        Scope::Last | Scope::Objects => true,
-    };
-    is_in_scope && pattern.matches(&deletion.key, deletion.meta.as_ref())
-}
-
-/// The deletions from which [`select`] chooses the same as from all, even once the metadata of each is
-/// known.
-#[must_use]
-pub fn candidates(all: Vec<Deletion>, query: &Query, scope: Scope) -> Vec<Deletion> {
-    let Selection { mut chosen, repeated, .. } = select(&all, query, scope);
-    let releases = query.patterns.iter().filter(|it| it.kind == Kind::Release);
-    let releases = Vec::from_iter(releases.filter_map(|it| it.name.as_ref()));
-    let may_match = |it: &Deletion| match &it.meta {
-        Some(meta) => meta.release.as_ref().is_some_and(|(_, name)| releases.contains(&name)),
-        None => {
-            let is_open = !query.selector.is_empty() || !releases.is_empty();
-            is_open && query.patterns.iter().any(|pattern| may_be_named(it, pattern, scope))
-        }
-    };
-    chosen.extend(all.iter().enumerate().filter(|(_, it)| may_match(it)).map(|(index, _)| index));
-    let found = || chosen.iter().filter_map(|it| all.get(*it));
-    let bursts: HashSet<_> = found().map(|it| it.burst).collect();
-    let places: HashSet<_> = found().map(|it| it.key.namespace.clone()).collect();
-    let needed: HashSet<_> = found().flat_map(|it| it.key.containers()).collect();
-    let first = found().map(|it| it.began).min();
-    let is_kept = |(index, it): &(usize, Deletion)| {
-        // It may be a dependent, however late it went.
-        let is_hidden = it.meta.is_none() && first.is_some_and(|first| first <= it.began);
-        let is_beside = places.contains(&it.key.namespace);
-        let is_near = match scope {
-            Scope::Objects => is_hidden && is_beside,
-            Scope::Last | Scope::Between(..) => {
-                bursts.contains(&it.burst) || is_hidden && (is_beside || places.contains(""))
-            }
-        };
-        is_near || chosen.contains(index) || repeated.contains(index) || needed.contains(&it.key)
-    };
-    all.into_iter().enumerate().filter(is_kept).map(|(_, it)| it).collect()
+fn indexes(deletions: Vec<Indexed<'_>>) -> Vec<usize> {
+    deletions.into_iter().map(|(index, _)| index).collect()
 }

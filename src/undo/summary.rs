@@ -1,30 +1,22 @@
-//! The changes as a user reads them: without routine, and each burst as one.
+//! The changes as `history` lists them: without routine, and each burst as one event.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::RangeInclusive;
 
 use etcd_operator_types::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::burst::continues;
-use crate::journal::{Changes, Edit};
+use crate::change::{Burst, Changes, Deletion, Verb, are_close};
 use crate::key::Key;
 use crate::query::Query;
+use crate::select::Scope;
 
 /// So many of the newest events are listed.
 const MOST_EVENTS: usize = 500;
-/// So many objects are named in an event. Fewer creations are no burst, and updates never are, because each is undone by itself.
+/// So many objects are named in an event. Up to so many creations are listed one by one.
 const FEW: usize = 5;
-
-/// What has happened to an object.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize, Serialize)]
-#[serde(rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the names say it")]
-pub enum Verb {
-    Created,
-    Updated,
-    Deleted,
-}
 
 /// A change, or a burst of changes.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
@@ -34,8 +26,12 @@ pub struct Event {
     pub change: Verb,
     /// The revision of its first change.
     pub first_revision: i64,
-    /// That of its last.
+    /// The revision of its last change.
     pub last_revision: i64,
+    /// The revision of its last change that no other has caused. An undo needs no later one, and
+    /// a longer span could hold unrelated deletions. A pod of 0.4.0 does not send it.
+    #[serde(default)]
+    pub last_cause_revision: Option<i64>,
     /// When it began, unless that was before the history.
     pub time: Option<Timestamp>,
     /// How long it took.
@@ -46,103 +42,216 @@ pub struct Event {
     pub objects: Vec<Key>,
 }
 
-/// The events, newest first.
+/// The answer of `history`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Summary {
-    /// Those that match the query.
+    /// The events that match the query, newest first.
     pub events: Vec<Event>,
-    /// The number of older ones that are left out.
+    /// The number of older events that are left out.
     pub omitted: usize,
     /// The number of changes that do not match the query.
     pub others: usize,
+    /// For each resource, the number of matching changes that are left out as churn.
+    #[serde(default)]
+    pub churn: BTreeMap<String, usize>,
+}
+
+/// A creation, an update or a deletion.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    key: &'a Key,
+    verb: Verb,
+    revision: i64,
+    time: Option<Timestamp>,
+    burst: Option<Burst>,
+    is_churn: bool,
+    /// Whether it follows from another deletion that is listed.
+    is_consequence: bool,
 }
 
 /// Lists the changes in these revisions. `only` leaves out those of another kind.
 #[must_use]
 pub fn summarize(
-    changes: Changes,
+    changes: &Changes,
     query: &Query,
-    (first, last): (i64, i64),
+    revisions: RangeInclusive<i64>,
     only: Option<Verb>,
 ) -> Summary {
-    let deletions = changes
-        .deletions
-        .into_iter()
-        .filter(|it| !it.is_routine && !it.is_derived() && !it.is_pending);
-    let deletions = deletions.map(|it| {
-        let (revision, verb) = (it.began, Verb::Deleted);
-        (Some(it.burst.0), Edit { key: it.key, revision, time: it.time, verb })
-    });
-    let all = deletions.chain(changes.edits.into_iter().map(|it| (None, it)));
-    let is_asked = |it: &Edit| only.is_none_or(|verb| verb == it.verb);
-    let all = all.filter(|(_, it)| (first..=last).contains(&it.revision) && is_asked(it));
-    let (own, others): (Vec<_>, Vec<_>) = all.partition(|(_, it)| query.may_match(&it.key));
-
-    let (mut bursts, mut open) = (BTreeMap::<_, Vec<Edit>>::new(), BTreeMap::new());
-    for (burst, edit) in own {
-        let current = open.get(&edit.verb).filter(|(_, last)| continues(edit.time, *last));
-        let start = burst.or(current.map(|(start, _)| *start)).unwrap_or(edit.revision);
-        open.insert(edit.verb, (start, edit.time));
-        bursts.entry((edit.verb, start)).or_default().push(edit);
-    }
-    let mut events = Vec::new();
-    for ((verb, _), edits) in bursts {
-        let keys = BTreeSet::from_iter(edits.iter().map(|it| &it.key));
-        match verb == Verb::Deleted || verb == Verb::Created && keys.len() > FEW {
-            true => events.extend(event(&Vec::from_iter(&edits))),
-            false => events.extend(keys.into_iter().filter_map(|key| {
-                event(&Vec::from_iter(edits.iter().filter(|it| it.key == *key)))
-            })),
+    let mut summary = Summary::default();
+    let mut listed = BTreeMap::<Verb, Vec<Entry<'_>>>::new();
+    for entry in entries(changes, query, &revisions) {
+        if !revisions.contains(&entry.revision) || only.is_some_and(|verb| verb != entry.verb) {
+            continue;
+        }
+        if !query.may_match(entry.key) {
+            summary.others += usize::from(!entry.is_churn);
+        } else if entry.is_churn {
+            *summary.churn.entry(entry.key.qualified()).or_default() += 1;
+        } else {
+            listed.entry(entry.verb).or_default().push(entry);
         }
     }
-    events.sort_by_key(|it| -it.first_revision);
-    let omitted = events.split_off(events.len().min(MOST_EVENTS)).len();
-    Summary { events, omitted, others: others.len() }
+
+    let groups = listed.into_iter().flat_map(|(verb, entries)| group(verb, &entries));
+    summary.events = groups.filter_map(|entries| Event::of(&entries)).collect();
+    summary.events.sort_by_key(|event| Reverse(event.first_revision));
+    summary.omitted = summary.events.len().saturating_sub(MOST_EVENTS);
+    summary.events.truncate(MOST_EVENTS);
+    summary
 }
 
-fn event(edits: &[&Edit]) -> Option<Event> {
-    let (first, last) = edits.first().zip(edits.last())?;
-    let keys = BTreeSet::from_iter(edits.iter().map(|it| (!it.key.is("namespaces"), &it.key)));
-    let mut resources = BTreeMap::new();
-    keys.iter().for_each(|(_, it)| *resources.entry(it.qualified()).or_default() += 1);
-    Some(Event {
-        change: first.verb,
-        first_revision: first.revision,
-        last_revision: last.revision,
-        time: first.time,
-        seconds: first.time.zip(last.time).map_or(0, |(a, b)| b.since(a).as_secs()),
-        resources,
-        objects: keys.into_iter().take(FEW).map(|(_, it)| it.clone()).collect(),
-    })
+/// For each resource, the number of deletions that an `undelete` without names passes over as churn.
+#[must_use]
+pub fn churn_among(all: &[Deletion], query: &Query, scope: Scope) -> BTreeMap<String, usize> {
+    let is_meant = |Deletion { key, meta, .. }: &Deletion| {
+        let mut patterns = query.patterns.iter().filter(|pattern| pattern.name.is_none());
+        meta.as_ref().is_none_or(|meta| meta.is_selected)
+            && patterns.any(|pattern| pattern.matches(key, meta.as_ref()))
+    };
+    let mut counts = BTreeMap::new();
+    for deletion in all.iter().filter(|deletion| deletion.is_left_out_as_churn(all)) {
+        if scope.contains(deletion) && !deletion.is_derived() && is_meant(deletion) {
+            *counts.entry(deletion.key.qualified()).or_default() += 1;
+        }
+    }
+    counts
+}
+
+/// The changes that are either listed, or counted as churn.
+fn entries<'a>(
+    Changes { deletions, edits }: &'a Changes,
+    query: &Query,
+    revisions: &RangeInclusive<i64>,
+) -> Vec<Entry<'a>> {
+    let is_listed = |root: &Deletion| {
+        root.is_loss() && revisions.contains(&root.began) && query.may_match(&root.key)
+    };
+    let deleted = deletions
+        .iter()
+        .filter(|deletion| !deletion.is_derived() && !deletion.is_pending)
+        .map(|deletion| Entry {
+            key: &deletion.key,
+            verb: Verb::Deleted,
+            revision: deletion.began,
+            time: deletion.time,
+            burst: deletion.burst,
+            is_churn: deletion.is_left_out_as_churn(deletions),
+            is_consequence: deletion
+                .root
+                .and_then(|root| deletions.get(root))
+                .is_some_and(is_listed),
+        })
+        .filter(|entry| entry.burst.is_some() || entry.is_churn);
+    let edited = edits.iter().map(|edit| Entry {
+        key: &edit.key,
+        verb: edit.verb,
+        revision: edit.revision,
+        time: edit.time,
+        burst: None,
+        is_churn: edit.is_churn,
+        is_consequence: false,
+    });
+    deleted.chain(edited).collect()
+}
+
+/// Splits the entries with one verb into those of each event.
+fn group<'a>(verb: Verb, entries: &[Entry<'a>]) -> Vec<Vec<Entry<'a>>> {
+    if verb == Verb::Deleted {
+        return group_by(entries, |entry| entry.burst);
+    }
+    let mut groups = Vec::new();
+    for series in entries.chunk_by(|one, next| are_close(one.time, next.time)) {
+        let by_object = group_by(series, |entry| entry.key);
+        // Updates of several objects are never one event, because each is reverted by itself.
+        if verb == Verb::Created && by_object.len() > FEW {
+            groups.push(series.to_vec());
+        } else {
+            groups.extend(by_object);
+        }
+    }
+    groups
+}
+
+fn group_by<'a, K: Ord>(
+    entries: &[Entry<'a>],
+    key: impl Fn(&Entry<'a>) -> K,
+) -> Vec<Vec<Entry<'a>>> {
+    let mut groups = BTreeMap::<K, Vec<Entry<'a>>>::new();
+    for entry in entries {
+        groups.entry(key(entry)).or_default().push(*entry);
+    }
+    groups.into_values().collect()
 }
 
 impl Event {
+    fn of(entries: &[Entry<'_>]) -> Option<Self> {
+        let first = entries.first()?;
+        let last = entries.last()?;
+        let last_cause = entries.iter().rfind(|entry| !entry.is_consequence);
+        let keys: BTreeSet<&Key> = entries.iter().map(|entry| entry.key).collect();
+        let mut resources = BTreeMap::new();
+        for key in &keys {
+            *resources.entry(key.qualified()).or_default() += 1;
+        }
+        let mut objects = Vec::from_iter(keys);
+        objects.sort_by_key(|key| !key.is("namespaces"));
+        Some(Self {
+            change: first.verb,
+            first_revision: first.revision,
+            last_revision: last.revision,
+            last_cause_revision: last_cause.map(|entry| entry.revision),
+            time: first.time,
+            seconds: first.time.zip(last.time).map_or(0, |(start, end)| end.since(start).as_secs()),
+            resources,
+            objects: objects.into_iter().take(FEW).cloned().collect(),
+        })
+    }
+
     /// The number of its objects.
     #[must_use]
     pub fn count(&self) -> usize {
         self.resources.values().sum()
     }
+
+    /// The objects that are shown by name: all if they are few, or else the namespaces if those are.
+    fn named_objects(&self) -> Vec<&Key> {
+        let has_few_namespaces =
+            self.resources.get("namespaces").is_some_and(|count| *count <= FEW);
+        let is_named =
+            |key: &&Key| self.count() <= FEW || has_few_namespaces && key.is("namespaces");
+        self.objects.iter().filter(is_named).collect()
+    }
 }
 
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let verb = format!("{:?}", self.change).to_lowercase();
+        let verb = match self.change {
+            Verb::Created => "created",
+            Verb::Updated => "updated",
+            Verb::Deleted => "deleted",
+        };
         if let [object] = &*self.objects {
             return write!(f, "{object} {verb}");
         }
-        let has_few = self.resources.get("namespaces") <= Some(&FEW);
-        let is_listed = |it: &&Key| self.count() <= FEW || has_few && it.is("namespaces");
-        let listed = Vec::from_iter(self.objects.iter().filter(is_listed));
-        let is_left = |(name, count): &(&String, &usize)| {
-            listed.iter().filter(|it| it.qualified() == **name).count() < **count
-        };
-        let mut rest = Vec::from_iter(self.resources.iter().filter(is_left));
-        rest.sort_by_key(|(_, count)| std::cmp::Reverse(**count));
-        let counts = rest.iter().take(FEW).map(|(name, count)| format!("{count} {name}"));
-        let parts = listed.iter().map(ToString::to_string).chain(counts);
-        let parts = Vec::from_iter(parts.chain((rest.len() > FEW).then(|| "...".into())));
-        let (count, seconds) = (self.count(), self.seconds + 1);
-        write!(f, "{count} objects {verb} within {seconds} s: {}", parts.join(", "))
+        let named = self.named_objects();
+        let mut counted = Vec::from_iter(&self.resources);
+        counted.retain(|(resource, _)| named.iter().all(|key| key.qualified() != **resource));
+        counted.sort_by_key(|(_, count)| Reverse(**count));
+
+        let mut parts: Vec<String> = named.iter().map(ToString::to_string).collect();
+        parts.extend(
+            counted.iter().take(FEW).map(|(resource, count)| format!("{count} {resource}")),
+        );
+        if counted.len() > FEW {
+            parts.push("...".into());
+        }
+        write!(
+            f,
+            "{} objects {verb} within {} s: {}",
+            self.count(),
+            self.seconds + 1,
+            parts.join(", ")
+        )
     }
 }

@@ -1,4 +1,6 @@
 //! What the plugin asks about the past, and what it is told.
+//!
+//! The plugin and the pod may be one release apart, so each new field has a default.
 
 use etcd_operator_types::Timestamp;
 use etcd_operator_undo::{Deletion, Query, Scope, Summary, Verb};
@@ -110,9 +112,26 @@ pub struct Answer {
     /// Which of those count.
     #[serde(default)]
     pub scope: Scope,
-    /// The answer to [`Question::Summary`].
+    /// The answer to [`Question::Summary`]. For [`Question::Undo`] it has only the churn.
     #[serde(default)]
     pub summary: Summary,
+    /// Present unless the answer is from the newest history in the store.
+    #[serde(default)]
+    pub former_history: Option<FormerHistory>,
+}
+
+/// A history that a restore has ended, or a gap that may hide one.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct FormerHistory {
+    /// The last revision of the window that was read.
+    pub revision: i64,
+    /// The end of that window.
+    pub time: Timestamp,
+    /// Whether the store has a later history. Otherwise only a gap follows.
+    pub is_abandoned: bool,
+    /// Whether a later history has some of its revision numbers, as after a restore by hand.
+    pub are_revisions_reused: bool,
 }
 
 /// A write or a deletion of a key.

@@ -2,6 +2,9 @@
 //!
 //! The last deletion is looked for in the segments, from the newest on. So only the snapshot before
 //! it is unpacked, and no older segment is read.
+//!
+//! An answer comes from one window, and so from one history. A history that a restore has abandoned
+//! is read only if the question names a moment in it, and the answer then says so.
 
 use std::path::Path;
 
@@ -12,11 +15,12 @@ use prost::Message as _;
 
 use super::catalog::Catalog;
 use super::chain::{Chain, blocking};
+use super::ends::End;
 use super::extract::despite_merges;
 use super::fold::FoldError;
 use super::moment::Moment;
 use super::part::Part;
-use super::question::{Answer, Question, Span};
+use super::question::{Answer, FormerHistory, Question, Span};
 use super::timeline::reached;
 use crate::error::Error;
 use crate::space::DiskReserve;
@@ -34,7 +38,10 @@ pub async fn write_past(
 ) -> Result<Answer, Error> {
     despite_merges(|| async move {
         let mut failure = Error::Config("no snapshot leads to that moment".into());
-        let mut all = chains(store, question).await?.into_iter().peekable();
+        let catalog = Catalog::of(store).await?;
+        let (end, chains) = locate(store, &catalog, question).await?;
+        let former_history = former_history(&catalog, &end);
+        let mut all = chains.into_iter().peekable();
         while let Some(chain) = all.next() {
             let written = async {
                 let staged = chain.stage(store, out, space).await?;
@@ -42,7 +49,13 @@ pub async fn write_past(
                 staged.write_past(question, out).await
             };
             match written.await {
-                Ok(answer) => return Ok(Answer { has_older: all.peek().is_some(), ..answer }),
+                Ok(answer) => {
+                    return Ok(Answer {
+                        has_older: all.peek().is_some(),
+                        former_history,
+                        ..answer
+                    });
+                }
                 Err(error @ FoldError::Base(_)) => failure = error.into(),
                 Err(FoldError::Other(error)) => return Err(error),
             }
@@ -52,76 +65,121 @@ pub async fn write_past(
     .await
 }
 
-/// Only one cluster records on a node, so its newest moment is certain whatever the clock has done.
-fn resolved(catalog: &Catalog, moment: Moment) -> Moment {
-    let newest = catalog.windows().pop().filter(|_| moment == Moment::Latest);
-    newest.map_or(moment, |it| Moment::Revision(it.last))
+/// The end of the window that has the answer, and the chains from which it can be read, shortest first.
+async fn locate(
+    store: &Store,
+    catalog: &Catalog,
+    question: &Question,
+) -> Result<(End, Vec<Chain>), Error> {
+    let mut end = end_of_window_with(catalog, question.moment())?;
+    let oldest = Moment::Revision(0);
+    let since = match question {
+        Question::At(moment)
+        | Question::Undo(_, Span::At(moment))
+        | Question::Summary(_, Span::At(moment), _) => {
+            let chains = catalog.chains_in(&end.window, *moment);
+            return Ok((end, chains));
+        }
+        Question::Changes(_)
+        | Question::Deletion(_)
+        | Question::Summary(_, Span::Last { .. }, _) => oldest,
+        Question::Undo(_, Span::Between(since, _))
+        | Question::Summary(_, Span::Between(since, _), _) => *since,
+        Question::Undo(query, Span::Last { from_oldest }) => {
+            match find_last_deletion(store, catalog, query).await? {
+                Some((its_end, revision)) => {
+                    end = its_end;
+                    if *from_oldest { oldest } else { Moment::Revision(revision) }
+                }
+                None => oldest,
+            }
+        }
+    };
+    // A deletion that begins in a span may end after it, so the window is read to its end.
+    let chains = reaching_back_to(since, catalog.chains_to_end(&end));
+    Ok((end, chains))
 }
 
-/// The chains that can answer it, the shortest first.
-async fn chains(store: &Store, question: &Question) -> Result<Vec<Chain>, Error> {
-    let (catalog, zone) = (Catalog::of(store).await?, &TimeZone::UTC);
-    let (query, span) = match question {
-        Question::At(moment) => return catalog.chains(resolved(&catalog, *moment), zone),
-        Question::Changes(_) | Question::Deletion(_) => {
-            return Ok(Vec::from_iter(
-                catalog.chains(resolved(&catalog, Moment::Latest), zone)?.pop(),
-            ));
-        }
-        Question::Undo(query, span) | Question::Summary(query, span, _) => (query, *span),
-    };
-    let (mut all, since) = match span {
-        Span::At(moment) => return catalog.chains(resolved(&catalog, moment), zone),
-        // A deletion that begins in the span may end after it.
-        Span::Between(since, until) => {
-            let end = Moment::Revision(catalog.window_of(resolved(&catalog, until), zone)?.last);
-            (catalog.chains(end, zone)?, since)
-        }
-        Span::Last { from_oldest } => {
-            let (all, deletion) = with_last_deletion(store, &catalog, query).await?;
-            (all, Moment::Revision(deletion.filter(|_| !from_oldest).unwrap_or(0)))
-        }
-    };
-    let is_too_new = |it: &&Chain| match since {
-        Moment::Revision(since) => it.snapshot.manifest.revision >= since,
-        Moment::Time(since) => reached(&it.snapshot) > since,
+fn end_of_window_with(catalog: &Catalog, moment: Moment) -> Result<End, Error> {
+    let mut ends = catalog.ends().into_iter();
+    let no_backup = || Error::Config("there is no backup".into());
+    if moment != Moment::Latest {
+        let window = catalog.window_of(moment, &TimeZone::UTC)?;
+        return ends.find(|end| end.window == window).ok_or_else(no_backup);
+    }
+    // Only one cluster records on a node, so its newest window is certain whatever the clock has done.
+    let newest = ends.next().ok_or_else(no_backup)?;
+    match catalog.unreachable() {
+        None => Ok(newest),
+        Some(why) => Err(Error::Config(format!(
+            "{why}. To read what came before, name revision {} with --to or --until",
+            newest.revision
+        ))),
+    }
+}
+
+/// The chains whose snapshot is from before a moment, or else the longest.
+fn reaching_back_to(since: Moment, mut chains: Vec<Chain>) -> Vec<Chain> {
+    let is_too_new = |chain: &&Chain| match since {
+        Moment::Revision(since) => chain.snapshot.manifest.revision >= since,
+        Moment::Time(since) => reached(&chain.snapshot) > since,
         Moment::Latest => false,
     };
-    let skipped = all.iter().take_while(is_too_new).count();
-    Ok(all.split_off(skipped.min(all.len().saturating_sub(1))))
+    let skipped = chains.iter().take_while(is_too_new).count();
+    chains.split_off(skipped.min(chains.len().saturating_sub(1)))
 }
 
-/// The chains to the end of the newest window in which something that may match was deleted, and the
-/// revision of that. Otherwise those to the newest moment.
-async fn with_last_deletion(
+/// Returns `None` if the recording leads from this end to the newest moment without a break.
+fn former_history(catalog: &Catalog, end: &End) -> Option<FormerHistory> {
+    let mut later = catalog.ends().into_iter().take_while(|later| later.window != end.window);
+    let reuses_revisions = |later: End| {
+        let is_other_history = later.cluster != end.cluster || later.history != end.history;
+        is_other_history && later.window.first <= end.revision
+    };
+    (end.is_abandoned || end.precedes_gap).then(|| FormerHistory {
+        revision: end.revision,
+        time: end.time,
+        is_abandoned: end.is_abandoned,
+        are_revisions_reused: later.any(reuses_revisions),
+    })
+}
+
+/// The end of the newest window in which something that may match was deleted, and the revision of
+/// that deletion. The search crosses gaps, but no restore.
+async fn find_last_deletion(
     store: &Store,
     catalog: &Catalog,
     query: &Query,
-) -> Result<(Vec<Chain>, Option<i64>), Error> {
-    let newest = catalog.chains(resolved(catalog, Moment::Latest), &TimeZone::UTC)?;
-    let (mut all, mut windows) = (newest.clone(), catalog.windows());
-    // The keys of an older window may be other ones.
-    let is_open = |it: &&Chain| store.keys.check(&it.snapshot.manifest.recipients).is_ok();
-    while let Some(longest) = all.last().filter(is_open) {
-        if let Some(revision) = last_deletion(store, longest, query).await? {
-            return Ok((all, Some(revision)));
+) -> Result<Option<(End, i64)>, Error> {
+    let mut searched_from = i64::MAX;
+    for end in catalog.ends() {
+        // A chain covers several windows if only a pause or a step of the clock separates them.
+        if end.is_abandoned || end.revision >= searched_from {
+            continue;
         }
-        windows.retain(|it| it.last < longest.snapshot.manifest.revision);
-        let Some(window) = windows.pop() else { break };
-        all = catalog.chains(Moment::Revision(window.last), &TimeZone::UTC)?;
+        let Some(longest) = catalog.chains_to_end(&end).pop() else { break };
+        // An older window may be encrypted to other keys.
+        if store.keys.check(&longest.snapshot.manifest.recipients).is_err() {
+            break;
+        }
+        if let Some(revision) = last_deletion(store, &longest, query).await? {
+            return Ok(Some((end, revision)));
+        }
+        searched_from = longest.snapshot.manifest.revision;
     }
-    Ok((newest, None))
+    Ok(None)
 }
 
 async fn last_deletion(store: &Store, chain: &Chain, query: &Query) -> Result<Option<i64>, Error> {
     let parts = Part::open(store, &Vec::from_iter(chain.segments.iter().rev().cloned())).await?;
-    let (query, identities) = (query.clone(), store.keys.clone());
+    let query = query.clone();
+    let identities = store.keys.clone();
     let found = blocking(move || {
         for part in parts {
             let mut found = None;
             part.read::<Error>(&identities, |entry| {
                 let deletions = entry.events.iter().filter(|event| event.is_deletion);
-                let heads = deletions.filter_map(|it| RecordHead::decode(&*it.record).ok());
+                let heads = deletions.filter_map(|event| RecordHead::decode(&*event.record).ok());
                 let mut keys = heads.filter_map(|head| Key::parse(&head.key, &query.prefix));
                 if keys.any(|key| query.may_match(&key)) {
                     found = Some(entry.revision);

@@ -13,6 +13,7 @@ mod summary;
 pub(crate) mod target;
 mod temporary;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use etcd_operator_backup::history::pod::USER;
@@ -81,6 +82,37 @@ pub(crate) fn reaches(answer: &Answer, since: Moment) -> bool {
     is_reached
 }
 
+/// For each resource, the number of changes that are left out as churn.
+pub(crate) type Churn = BTreeMap<String, usize>;
+
+/// Returns `None` if there was no churn.
+pub(crate) fn describe_churn(churn: &Churn) -> Option<String> {
+    let parts =
+        Vec::from_iter(churn.iter().map(|(resource, count)| format!("{count} of {resource}")));
+    (!parts.is_empty()).then(|| parts.join(", "))
+}
+
+/// Warns if the cluster of today may not descend from the past that an answer shows.
+fn warn_of_former_history(answer: &Answer) {
+    let Some(former) = &answer.former_history else { return };
+    let then = match former.is_abandoned {
+        true => "The cluster was restored after that, which may have discarded what is shown here",
+        false => {
+            "The recording has a gap after that, and what was changed or restored in it is unknown"
+        }
+    };
+    errln!(
+        "Warning: this is read from a window that ends at {} (revision {}). {then}.",
+        shown(former.time),
+        former.revision
+    );
+    if former.are_revisions_reused {
+        errln!(
+            "A later history has the same revisions, so name the moments of this one by their times."
+        );
+    }
+}
+
 impl Past {
     fn kubeconfig(&self) -> PathBuf {
         self.dir.path().join("config")
@@ -102,10 +134,8 @@ impl Past {
         let host_port = HOST_PORTS.cycle().nth(std::process::id() as usize % 10_000);
         // A bucket is reached from the node's network, as in a restore.
         let first_port = host_port.filter(|_| place.bucket.is_some());
-        let (pod, of_host) = (
-            Temporary::new(session, place, question.clone(), &certificate, first_port)?,
-            Temporary::new(session, place, question, &certificate, host_port)?,
-        );
+        let pod = Temporary::new(session, place, question.clone(), &certificate, first_port)?;
+        let of_host = Temporary::new(session, place, question, &certificate, host_port)?;
         let user = json!({
             "client-certificate-data": ByteString(certificate.into()),
             "client-key-data": ByteString(key.serialize_pem().into()),
@@ -127,6 +157,7 @@ impl Past {
                 past = start => past?,
                 () = shutdown_signal() => return Err(KubectlError::Interrupted),
             };
+            warn_of_former_history(&past.answer);
             tokio::select! {
                 result = work(&past) => result,
                 () = shutdown_signal(), if interrupt == Interrupt::Ends => Err(KubectlError::Interrupted),
@@ -149,12 +180,12 @@ impl Past {
     ) -> Result<Answer, KubectlError> {
         let pod = Temporary::new(session, place, question, "", None)?;
         let result = tokio::select! {
-            prepared = pod.prepare() => prepared.map(|it| it.answer),
+            prepared = pod.prepare() => prepared.map(|prepared| prepared.answer),
             () = shutdown_signal() => Err(KubectlError::Interrupted),
             () = received(SignalKind::hangup()) => Err(KubectlError::Interrupted),
         };
         pod.delete().await;
-        result
+        result.inspect(warn_of_former_history)
     }
 }
 

@@ -8,6 +8,7 @@ use etcd_operator_api::backup::{Bucket, Recording};
 use etcd_operator_backup::history::pod::Source;
 use etcd_operator_backup::history::{Moment, check_reported, local_zone};
 use etcd_operator_client::clock;
+use etcd_operator_command::output::errln;
 use etcd_operator_stores::{StoreError, configure_bucket};
 use etcd_operator_types::names::CONFIG_MAP;
 use k8s_openapi::api::core::v1::ConfigMap;
@@ -36,8 +37,14 @@ impl Sources {
         moment: Moment,
     ) -> Result<Self, KubectlError> {
         let Some(from) = from else {
-            let copies = backups.iter().flat_map(|it| &it.status).flat_map(|it| &it.recordings);
-            return recordings(copies.filter(|it| !it.node.is_empty()).cloned().collect(), moment);
+            let copies = backups
+                .iter()
+                .flat_map(|backup| &backup.status)
+                .flat_map(|status| &status.recordings);
+            return recordings(
+                copies.filter(|copy| !copy.node.is_empty()).cloned().collect(),
+                moment,
+            );
         };
         let (name, file) = from.split_once(':').unwrap_or((from, ""));
         if file.starts_with('/') {
@@ -45,14 +52,15 @@ impl Sources {
             return Ok(Self { all, bucket: None, is_current: false });
         }
         let refuse = |why: &str| Err(failed(format!("--from {from}: {why}")));
-        let Some(backup) = backups.iter().find(|it| it.name_any() == name) else {
+        let Some(backup) = backups.iter().find(|backup| backup.name_any() == name) else {
             return refuse(
                 "it is neither an EtcdBackup (see `kubectl etcd backups`) nor NODE:/PATH",
             );
         };
-        let (status, bucket) = (backup.status.clone().unwrap_or_default(), backup.spec.bucket());
+        let status = backup.status.clone().unwrap_or_default();
+        let bucket = backup.spec.bucket();
         let mut copies = status.recordings;
-        copies.retain(|it| it.node.is_empty() == bucket.is_some());
+        copies.retain(|copy| copy.node.is_empty() == bucket.is_some());
         if file.is_empty() && !copies.is_empty() {
             return Ok(Self { bucket, ..recordings(copies, moment)? });
         }
@@ -72,7 +80,8 @@ impl Sources {
 /// The copies that have the moment, those that reach back furthest first. Without a controller the
 /// status is outdated, and the agents may be recording all the same.
 fn recordings(mut copies: Vec<Recording>, moment: Moment) -> Result<Sources, KubectlError> {
-    let (now, zone) = (clock::now(), local_zone());
+    let now = clock::now();
+    let zone = local_zone();
     let is_current = copies.iter().any(|copy| copy.is_current(now));
     if is_current {
         check_reported(&copies, moment, now, &zone).map_err(KubectlError::Moment)?;
@@ -83,6 +92,14 @@ fn recordings(mut copies: Vec<Recording>, moment: Moment) -> Result<Sources, Kub
         _ => check_reported(from_ref(copy), moment, now, &zone).is_ok(),
     });
     copies.sort_by_key(|copy| copy.windows.last().map(|window| window.first_revision));
+    // A copy that is no longer recorded does not know whether a restore has abandoned its history.
+    copies.sort_by_key(|copy| !copy.is_current(now));
+    if is_current && copies.first().is_some_and(|copy| !copy.is_current(now)) {
+        errln!(
+            "Warning: only a copy that is no longer recorded has that moment. If the cluster was \
+             restored since, that may have discarded what is shown here."
+        );
+    }
     let all = copies.into_iter().map(|Recording { node, name, .. }| match node.is_empty() {
         true => (node, Source::Bucket { is_current }),
         false => (node, Source::Recording(name)),
@@ -100,8 +117,13 @@ pub(super) async fn configure(
     let settings =
         Api::<ConfigMap>::namespaced(session.client(), namespace).get_opt(CONFIG_MAP).await;
     let settings = settings.map_err(|error| session.explain("configmaps", error))?;
-    let allowed = settings.and_then(|it| it.data?.remove(ALLOWED_LOCATIONS)).unwrap_or_default();
-    let allowed = allowed.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned);
+    let allowed =
+        settings.and_then(|settings| settings.data?.remove(ALLOWED_LOCATIONS)).unwrap_or_default();
+    let allowed = allowed
+        .split(',')
+        .map(str::trim)
+        .filter(|location| !location.is_empty())
+        .map(str::to_owned);
     configure_bucket(&secrets, bucket, &Vec::from_iter(allowed)).await.map_err(
         |error| match error {
             StoreError::SecretForbidden { name, .. } => {

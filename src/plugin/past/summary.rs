@@ -4,10 +4,10 @@ use clap::Args;
 use etcd_operator_backup::history::{Moment, Question, Span};
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{Output, errln, say};
-use etcd_operator_undo::{Event, Kind, Pattern, Query, Selector, Summary, Verb};
+use etcd_operator_undo::{Event, Kind, Pattern, Query, Selector, Summary, Verb, json};
 use serde::Serialize;
 
-use super::{Past, Place, SourceFlags, reaches, shown};
+use super::{Past, Place, SourceFlags, describe_churn, reaches, shown};
 use crate::error::KubectlError;
 use crate::format::print_json;
 use crate::session::Session;
@@ -51,48 +51,74 @@ impl SummaryFlags {
         let until = self.until.unwrap_or(Moment::Latest);
         let place = Place::find(session, until, source).await?;
         let namespace = (!self.all_namespaces).then_some(namespace);
-        let flag = namespace.as_ref().map_or("-A".into(), |it| format!("-n {it}"));
+        let flag = namespace.as_ref().map_or("-A".into(), |name| format!("-n {name}"));
         let patterns = vec![Pattern { kind: Kind::Any, namespace, name: None }];
         let query = Query { prefix: place.prefix(), patterns, selector: Selector::default() };
-        let (span, only) =
-            (Span::Between(self.since, until), self.deleted.then_some(Verb::Deleted));
+        let span = Span::Between(self.since, until);
+        let only = self.deleted.then_some(Verb::Deleted);
         let answer = Past::ask(session, &place, Question::Summary(query, span, only)).await?;
-        let Summary { events, omitted, others } = &answer.summary;
-        let undo = |it: &Event| Some(undo(it, &flag)? + &source.repeated());
+
+        // A command with revisions that a later history has too would act on that history.
+        let is_ambiguous =
+            answer.former_history.as_ref().is_some_and(|former| former.are_revisions_reused);
         let mut rows = Vec::new();
-        for event in events {
-            let time = event.time.map(shown);
-            if output == Output::Table {
-                let time = time.as_deref().unwrap_or("earlier");
-                say!("{time}  {event}");
-                undo(event).iter().for_each(|it| say!("{:1$}  undo: {it}", "", time.len()));
+        for event in &answer.summary.events {
+            let undo = undo(event, &flag).filter(|_| !is_ambiguous);
+            let undo = undo.map(|command| command + &source.repeated());
+            match output {
+                Output::Table => print_event(event, undo),
+                Output::Json => rows.push(Row::new(event, undo)?),
             }
-            let mut json = serde_json::to_value(event)?;
-            etcd_operator_undo::json::set(&mut json, "", "time", time);
-            rows.push(Row { event: json, count: event.count(), undo: undo(event) });
         }
         if output == Output::Json {
             print_json(&rows)?;
         }
-        if events.is_empty() {
-            errln!(
-                "Nothing but routine was found. That includes the objects that have a controller; \
-                 name one to see its changes."
-            );
-        }
-        if *omitted > 0 {
-            errln!("{omitted} older lines are left out; use --until or --deleted.");
-        }
-        if *others > 0 {
-            errln!("There are more changes outside of this namespace; see -A.");
-        }
+        tell_what_is_left_out(&answer.summary);
         reaches(&answer, self.since);
         Ok(Verdict::Healthy)
     }
 }
 
+impl Row {
+    fn new(event: &Event, undo: Option<String>) -> serde_json::Result<Self> {
+        let mut fields = serde_json::to_value(event)?;
+        json::set(&mut fields, "", "time", event.time.map(shown));
+        // Only the command in `undo` needs this field.
+        json::remove(&mut fields, "", &["lastCauseRevision"]);
+        Ok(Self { event: fields, count: event.count(), undo })
+    }
+}
+
+fn print_event(event: &Event, undo: Option<String>) {
+    let time = event.time.map_or("earlier".into(), shown);
+    say!("{time}  {event}");
+    if let Some(command) = undo {
+        say!("{}  undo: {command}", " ".repeat(time.len()));
+    }
+}
+
+fn tell_what_is_left_out(Summary { events, omitted, others, churn }: &Summary) {
+    if events.is_empty() {
+        errln!(
+            "Nothing but routine was found. That includes the objects that have a controller; \
+             name one to see its changes."
+        );
+    }
+    if let Some(churn) = describe_churn(churn) {
+        errln!("Changes left out as steady churn: {churn}. Name an object to see its changes.");
+    }
+    if *omitted > 0 {
+        errln!("{omitted} older lines are left out; use --until or --deleted.");
+    }
+    if *others > 0 {
+        errln!("There are more changes outside of this namespace; see -A.");
+    }
+}
+
+/// The command that undoes an event. `namespace` is the flag `-A`, or `-n` with its value.
 fn undo(event: &Event, namespace: &str) -> Option<String> {
-    let (first, last) = (event.first_revision, event.last_revision);
+    let first = event.first_revision;
+    let last = event.last_cause_revision.unwrap_or(event.last_revision);
     match (event.change, &*event.objects) {
         (Verb::Deleted, _) => {
             Some(format!("kubectl etcd undelete --since {first} --until {last} {namespace}"))

@@ -1,10 +1,10 @@
-//! Compares the objects of the past with the live cluster.
+//! Compares the objects of the past with the live cluster, and decides on an action for each.
 
 use std::collections::HashSet;
 
 use etcd_operator_undo::json::{items, text};
 use etcd_operator_undo::object::{CLAIM, VOLUME, is_deleted_with_claim, is_terminating, owners};
-use etcd_operator_undo::{Object, diff};
+use etcd_operator_undo::{Deletion, Object, diff};
 use futures::{StreamExt as _, TryStreamExt as _};
 use kube::Client;
 use serde_json::Value;
@@ -43,10 +43,12 @@ impl Action {
     }
 }
 
+/// `needed` are the namespaces and definitions that only have to exist, whatever their content.
 /// `from` repeats the flag of that name, for the commands that are printed.
 pub(super) async fn plan(
     client: &Client,
     objects: Vec<Object>,
+    needed: &[Deletion],
     from: &str,
 ) -> kube::Result<Vec<Step>> {
     let actions = objects.iter().map(|object| action(client, object, &objects, from));
@@ -54,21 +56,38 @@ pub(super) async fn plan(
         futures::stream::iter(actions).buffered(CONCURRENT_READS).try_collect().await?;
     let steps = objects.into_iter().zip(actions).map(|(object, action)| Step { object, action });
     let mut steps = Vec::from_iter(steps);
-    let absent = steps.iter().filter(|it| it.action == Action::Create);
-    let absent = HashSet::<_>::from_iter(absent.map(|it| it.object.uid().to_owned()));
-    for step in steps.iter_mut().filter(|it| it.action == Action::Adopt) {
-        if !owners(&step.object.value).any(|uid| absent.contains(uid)) {
+    keep_dependents_of_live_owners(&mut steps);
+    give_up_in_terminating_namespaces(&mut steps);
+    steps.retain(|Step { object, action }| {
+        let exists = matches!(action, Action::Keep | Action::Differs(_));
+        let is_object =
+            |Deletion { key, .. }: &Deletion| object.resource.has(key) && object.name() == key.name;
+        !(exists && needed.iter().any(is_object))
+    });
+    Ok(steps)
+}
+
+/// An object needs adopting only if one of its owners is created again.
+fn keep_dependents_of_live_owners(steps: &mut [Step]) {
+    let created = steps.iter().filter(|step| step.action == Action::Create);
+    let created: HashSet<String> = created.map(|step| step.object.uid().to_owned()).collect();
+    for step in steps.iter_mut().filter(|step| step.action == Action::Adopt) {
+        if !owners(&step.object.value).any(|uid| created.contains(uid)) {
             step.action = Action::Keep;
         }
     }
-    // Nothing can be created in a namespace that is being deleted.
-    let is_stuck = |it: &&Step| it.object.is("namespace") && matches!(it.action, Action::Lost(_));
-    let stuck = Vec::from_iter(steps.iter().filter(is_stuck).map(|it| it.object.name().to_owned()));
-    for step in steps.iter_mut().filter(|it| stuck.iter().any(|name| name == it.object.namespace()))
-    {
+}
+
+/// Nothing can be created in a namespace that is being deleted.
+fn give_up_in_terminating_namespaces(steps: &mut [Step]) {
+    let terminating: HashSet<String> = steps
+        .iter()
+        .filter(|step| step.object.is("namespace") && matches!(step.action, Action::Lost(_)))
+        .map(|step| step.object.name().to_owned())
+        .collect();
+    for step in steps.iter_mut().filter(|step| terminating.contains(step.object.namespace())) {
         step.action = Action::Lost("its namespace is still being deleted".into());
     }
-    Ok(steps)
 }
 
 async fn action(
@@ -77,64 +96,79 @@ async fn action(
     all: &[Object],
     from: &str,
 ) -> kube::Result<Action> {
-    let lost = |why: &str| Ok(Action::Lost(why.to_owned()));
-    let is_gone_with_data =
-        |it: &Object| it.is(VOLUME) && is_deleted_with_claim(&it.value) && !it.is_named;
-    let is_held =
-        |live: &Value| object.is(CLAIM) && items(live, "/metadata/finalizers") == [PROTECTION];
     let action = match get(client, &object.path()).await? {
-        Some(live)
-            if is_terminating(&live)
-                && is_held(&live)
-                && text(&live, "/metadata/uid") == object.uid() =>
-        {
-            Action::Replace
-        }
-        Some(live) if is_terminating(&live) => return lost(&obstacle(client, &live).await),
-        Some(live) => {
-            let has_old_owner = owners(&live).any(|uid| owners(&object.value).any(|it| it == uid));
-            let same = if has_old_owner { Action::Adopt } else { Action::Keep };
-            return Ok(difference(object, live, from).map_or(same, Action::Differs));
-        }
-        None if depth(&object.value) > DEEPEST => {
-            return lost("it is nested too deeply; copy it with `kubectl etcd at`");
-        }
-        None if object.is("pod") && object.has_finished() => {
-            return lost("it had finished, and would run again");
-        }
-        None if is_gone_with_data(object) => {
-            return lost(&format!(
-                "with the policy Delete, its data went with it. If not: kubectl etcd undelete pv/{}{from}",
-                object.name()
-            ));
-        }
-        None => Action::Create,
+        Some(live) if !is_terminating(&live) => return Ok(action_on_existing(object, live, from)),
+        Some(live) if is_claim_held_by_pods(object, &live) => Action::Replace,
+        Some(live) => return Ok(Action::Lost(obstacle(client, &live).await)),
+        None => match why_lost(object, from) {
+            Some(why) => return Ok(Action::Lost(why)),
+            None => Action::Create,
+        },
     };
-    let Some((name, path)) = object.volume() else { return Ok(action) };
-    match get(client, &path).await? {
-        Some(volume) if object.may_have(&volume) => Ok(action),
-        Some(_) => {
-            lost(&format!("its volume {name} is being deleted, or belongs to another claim"))
-        }
-        None if all
-            .iter()
-            .any(|it| it.is(VOLUME) && it.name() == name && !is_gone_with_data(it)) =>
-        {
-            Ok(action)
-        }
-        None => lost(&format!(
+    Ok(why_volume_is_lost(client, object, all, from).await?.map_or(action, Action::Lost))
+}
+
+fn action_on_existing(object: &Object, live: Value, from: &str) -> Action {
+    let has_old_owner = owners(&live).any(|uid| owners(&object.value).any(|old| old == uid));
+    match difference(object, live, from) {
+        Some(how) => Action::Differs(how),
+        None if has_old_owner => Action::Adopt,
+        None => Action::Keep,
+    }
+}
+
+fn is_claim_held_by_pods(object: &Object, live: &Value) -> bool {
+    object.is(CLAIM)
+        && text(live, "/metadata/uid") == object.uid()
+        && items(live, "/metadata/finalizers") == [PROTECTION]
+}
+
+/// Why an object that does not exist cannot be created as it was.
+fn why_lost(object: &Object, from: &str) -> Option<String> {
+    if depth(&object.value) > DEEPEST {
+        return Some("it is nested too deeply; copy it with `kubectl etcd at`".into());
+    }
+    if is_volume_without_data(object) {
+        return Some(format!(
+            "with the policy Delete, its data went with it. If not: kubectl etcd undelete pv/{}{from}",
+            object.name()
+        ));
+    }
+    object.why_lost()
+}
+
+/// A user who names the volume knows that its data has survived.
+fn is_volume_without_data(object: &Object) -> bool {
+    object.is(VOLUME) && is_deleted_with_claim(&object.value) && !object.is_named
+}
+
+/// Why a claim cannot be bound to its volume again. `all` are the objects of the plan.
+async fn why_volume_is_lost(
+    client: &Client,
+    claim: &Object,
+    all: &[Object],
+    from: &str,
+) -> kube::Result<Option<String>> {
+    let Some((name, path)) = claim.volume() else { return Ok(None) };
+    let comes_back =
+        |other: &Object| other.is(VOLUME) && other.name() == name && !is_volume_without_data(other);
+    Ok(match get(client, &path).await? {
+        Some(volume) if claim.may_have(&volume) => None,
+        Some(_) => Some(format!("its volume {name} is being deleted, or belongs to another claim")),
+        None if all.iter().any(comes_back) => None,
+        None => Some(format!(
             "its volume {name} was deleted, and with the policy Delete so was the data; a new claim \
              gets an empty volume. If the data was retained, first run: kubectl etcd undelete pv/{name}{from}"
         )),
-    }
+    })
 }
 
 /// How a live object differs from the past, and what puts it back.
 pub(super) fn difference(object: &Object, live: Value, from: &str) -> Option<String> {
     let live = object.with(live);
     let fields = diff::fields(&live.essence(), &object.essence());
-    let place = Some(object.namespace()).filter(|it| !it.is_empty());
-    let place = place.map(|it| format!(" -n {it}")).unwrap_or_default();
+    let place = Some(object.namespace()).filter(|namespace| !namespace.is_empty());
+    let place = place.map(|namespace| format!(" -n {namespace}")).unwrap_or_default();
     Some(match object.volume() {
         _ if fields.is_empty() => return None,
         Some((name, _)) if live.text("/spec/volumeName") != name => format!(

@@ -1,164 +1,197 @@
 //! Reads the objects that a query means from the past.
+//!
+//! The pod has narrowed the deletions to candidates. Here the temporary API server decrypts those that
+//! the pod could not read, the final selection is made, and its objects are read.
 
 use etcd_operator_backup::history::{Question, Span};
 use etcd_operator_command::output::errln;
 use etcd_operator_undo::{
-    Deletion, Kind, Meta, Object, Pattern, Query, Resource, Scope, Selection, classify, in_order,
-    select,
+    Deletion, Meta, Object, Pattern, Query, Resource, Scope, classify, in_order, select,
 };
 use futures::StreamExt as _;
 
 use super::CONCURRENT_READS;
+use super::left_out::LeftOut;
 use crate::error::KubectlError;
 use crate::past::resources::{Unreadable, discover, read_at};
-use crate::past::{Interrupt, Past, Place, failed, reaches, start_of};
+use crate::past::{Churn, Interrupt, Past, Place, failed, reaches, start_of};
 use crate::session::Session;
 
+/// What is looked for.
+#[derive(Clone, Copy)]
+pub(super) struct Search<'a> {
+    pub(super) query: &'a Query,
+    pub(super) span: Span,
+    /// The patterns whose object is live, and so need not have been deleted.
+    pub(super) existing: &'a [Pattern],
+    /// Files name every object of an application, also those that must not be created by hand.
+    pub(super) is_from_files: bool,
+}
+
 /// What the past has about a query.
-#[derive(Default)]
 pub(super) struct Found {
     /// In the order in which they must come back.
     pub(super) objects: Vec<Object>,
-    /// The objects that could not be read, each with the cause.
-    pub(super) unreadable: Vec<(String, String)>,
+    pub(super) unavailable: Vec<Unavailable>,
     /// The deletions of the objects that the query names.
     pub(super) named: Vec<Deletion>,
-    /// Those of the namespaces and definitions that they need.
+    /// The deletions of the namespaces and definitions that those need.
     pub(super) needed: Vec<Deletion>,
-    /// Those of other objects in the same accident.
-    pub(super) related: Vec<Deletion>,
     /// The other deletions of the named objects.
     pub(super) repeated: Vec<Deletion>,
+    pub(super) left_out: LeftOut,
+    pub(super) churn: Churn,
     /// The names that no deletion has.
     pub(super) unmatched: Vec<Pattern>,
     /// Where the history that was searched starts.
     pub(super) start: String,
-    /// Whether the span begins before that.
+    /// Whether the span begins before that start.
     pub(super) is_cut: bool,
-    /// Whether an older snapshot would know more.
-    needs_older: bool,
+    has_older_snapshot: bool,
 }
 
-/// What is known of the names in a query.
-pub(super) struct Names<'a> {
-    /// Those whose object is live, and so need not have been deleted.
-    pub(super) exists: &'a [Pattern],
-    /// Files name every object of an application, also those that must not be created by hand.
-    pub(super) are_in_files: bool,
+/// An object that the past does not yield.
+pub(super) struct Unavailable {
+    pub(super) name: String,
+    pub(super) why: String,
 }
 
-pub(super) async fn find(
-    session: &Session,
-    place: &Place,
-    query: &Query,
-    mut span: Span,
-    given: &Names<'_>,
-) -> Result<Found, KubectlError> {
-    loop {
-        let (question, options) =
-            (Question::Undo(query.clone(), span), ("default", Interrupt::Ends));
-        let read = async |past: &Past| read(past, query, span, given).await;
-        let found = Past::with(session, place, question, options, read).await?;
-        if !found.needs_older || span != (Span::Last { from_oldest: false }) {
+impl Search<'_> {
+    /// Reads from the snapshot before the last deletion, and from the oldest if that is not enough.
+    pub(super) async fn run(self, session: &Session, place: &Place) -> Result<Found, KubectlError> {
+        let found = self.ask(session, place).await?;
+        let can_go_back =
+            found.has_older_snapshot && self.span == Span::Last { from_oldest: false };
+        if !can_go_back || self.is_answered_by(&found) {
             return Ok(found);
         }
         errln!("The deletion began before that snapshot, so an older one is read.");
-        span = Span::Last { from_oldest: true };
+        Self { span: Span::Last { from_oldest: true }, ..self }.ask(session, place).await
+    }
+
+    fn is_answered_by(self, found: &Found) -> bool {
+        let is_terminating = |object: &Object| {
+            Meta::of_object(&object.value, &self.query.selector)
+                .is_some_and(|meta| meta.is_terminating)
+        };
+        !found.named.is_empty()
+            && found.unmatched.is_empty()
+            && !found.objects.iter().any(is_terminating)
+    }
+
+    async fn ask(self, session: &Session, place: &Place) -> Result<Found, KubectlError> {
+        let question = Question::Undo(self.query.clone(), self.span);
+        let read = async |past: &Past| {
+            let resources = discover(&past.client).await;
+            let resources =
+                resources.map_err(|error| failed(format!("cannot read the past: {error}")))?;
+            Ok(Reader { search: self, past, resources }.read().await)
+        };
+        Past::with(session, place, question, ("default", Interrupt::Ends), read).await
+    }
+
+    /// The names that belong neither to one of these deletions nor to a live object.
+    fn unmatched(self, named: &[Deletion]) -> Vec<Pattern> {
+        let is_unmatched = |pattern: &&Pattern| {
+            pattern.name.is_some()
+                && !self.existing.contains(pattern)
+                && !named
+                    .iter()
+                    .any(|deletion| pattern.matches(&deletion.key, deletion.meta.as_ref()))
+        };
+        self.query.patterns.iter().filter(is_unmatched).cloned().collect()
+    }
+
+    /// Whether the user has typed the name of this very object.
+    fn names(self, Deletion { key, meta, .. }: &Deletion) -> bool {
+        let mut names = self.query.patterns.iter().filter(|pattern| pattern.names_one_object());
+        !self.is_from_files && names.any(|pattern| pattern.matches(key, meta.as_ref()))
     }
 }
 
-async fn read(
-    past: &Past,
-    query: &Query,
-    span: Span,
-    given: &Names<'_>,
-) -> Result<Found, KubectlError> {
-    let (mut all, scope) = (past.answer.deletions.clone(), past.answer.scope);
-    let resources = discover(&past.client).await;
-    let resources = resources.map_err(|it| failed(format!("cannot read the past: {it}")))?;
-    // Only the API server can tell the owners of an encrypted object, and when its deletion began.
-    let hidden = futures::stream::iter(all.iter_mut().filter(|it| it.meta.is_none()));
-    hidden
-        .for_each_concurrent(CONCURRENT_READS, |it| reveal(past, &resources, query, scope, it))
-        .await;
-    classify(&mut all);
-
-    let Selection { named, chosen, needed, related, repeated } = select(&all, query, scope);
-    let of = |indexes: Vec<usize>| {
-        Vec::from_iter(indexes.into_iter().filter_map(|it| all.get(it)).cloned())
-    };
-    let mut found = Found {
-        named: of(named.into_iter().collect()),
-        needed: of(needed),
-        related: of(related),
-        repeated: of(repeated),
-        start: start_of(&past.answer),
-        is_cut: matches!(span, Span::Between(since, _) if !reaches(&past.answer, since)),
-        ..Found::default()
-    };
-    let has = |pattern: &Pattern, it: &Deletion| pattern.matches(&it.key, it.meta.as_ref());
-    let names = Vec::from_iter(query.patterns.iter().filter(|it| it.name.is_some()));
-    let unmatched = names.iter().filter(|pattern| !found.named.iter().any(|it| has(pattern, it)));
-    found.unmatched =
-        unmatched.filter(|it| !given.exists.contains(it)).map(|it| (*it).clone()).collect();
-
-    let chosen = of(chosen.into_iter().collect());
-    let objects = chosen.iter().map(async |it| {
-        let is_named = !given.are_in_files
-            && names.iter().any(|one| one.kind != Kind::Release && has(one, it));
-        let object = version(past, &resources, it, it.versions.last().copied().unwrap_or(0)).await;
-        object
-            .map(|it| Object { is_named, ..it })
-            .map_err(|why| (it.key.to_string(), why.to_string()))
-    });
-    let objects =
-        futures::stream::iter(objects).buffered(CONCURRENT_READS).collect::<Vec<_>>().await;
-    for object in objects {
-        object.map_or_else(|it| found.unreadable.push(it), |it| found.objects.push(it));
-    }
-    found.objects = in_order(found.objects);
-    let is_late = found
-        .objects
-        .iter()
-        .any(|it| Meta::of_object(&it.value, &query.selector).is_some_and(|it| it.is_terminating));
-    let is_lacking = is_late || found.named.is_empty() || !found.unmatched.is_empty();
-    found.needs_older = past.answer.has_older && is_lacking;
-    Ok(found)
+/// A search with its temporary API server.
+struct Reader<'a> {
+    search: Search<'a>,
+    past: &'a Past,
+    resources: Vec<Resource>,
 }
 
-async fn version(
-    past: &Past,
-    resources: &[Resource],
-    of: &Deletion,
-    revision: i64,
-) -> Result<Object, Unreadable> {
-    let resource = resources.iter().find(|it| it.has(&of.key));
-    let resource = resource.ok_or(Unreadable::NotServed)?.clone();
-    let value = read_at(&past.client, &resource, &of.key, revision).await?;
-    Ok(Object {
-        resource,
-        value,
-        is_named: false,
-        revision: of.began - i64::from(revision < of.began),
-    })
-}
+impl Reader<'_> {
+    async fn read(&self) -> Found {
+        let answer = &self.past.answer;
+        let mut all = answer.deletions.clone();
+        let encrypted =
+            futures::stream::iter(all.iter_mut().filter(|deletion| deletion.meta.is_none()));
+        encrypted.for_each_concurrent(CONCURRENT_READS, |deletion| self.decrypt(deletion)).await;
+        classify(&mut all);
 
-/// Goes back to the last version from before the deletion. What cannot be read stays as it is.
-async fn reveal(
-    past: &Past,
-    resources: &[Resource],
-    query: &Query,
-    scope: Scope,
-    it: &mut Deletion,
-) {
-    while let Some(&revision) = it.versions.last() {
-        let Ok(object) = version(past, resources, it, revision).await else { return };
-        it.meta = Meta::of_object(&object.value, &query.selector);
-        if it.meta.as_ref().is_none_or(|it| !it.is_terminating) || it.versions.len() == 1 {
-            return;
+        let selection = select(&all, self.search.query, answer.scope);
+        let (objects, unavailable) = self.objects(&pick(&all, selection.chosen)).await;
+        let named = pick(&all, selection.named);
+        Found {
+            objects: in_order(objects),
+            unavailable,
+            unmatched: self.search.unmatched(&named),
+            named,
+            needed: pick(&all, selection.needed),
+            repeated: pick(&all, selection.repeated),
+            left_out: LeftOut {
+                related: pick(&all, selection.related),
+                earlier: pick(&all, selection.earlier),
+                deleted_again: pick(&all, selection.deleted_again),
+            },
+            churn: answer.summary.churn.clone(),
+            start: start_of(answer),
+            is_cut: matches!(self.search.span, Span::Between(since, _) if !reaches(answer, since)),
+            has_older_snapshot: answer.has_older,
         }
-        // A span was chosen by the revisions that `history` knows.
-        it.began = if scope == Scope::Last { revision } else { it.began };
-        it.versions.pop();
     }
+
+    /// Fills in the metadata, and goes back to the last version that is not terminating. A deletion
+    /// whose object cannot be read stays as it is.
+    async fn decrypt(&self, deletion: &mut Deletion) {
+        while let Ok(object) = self.last_version(deletion).await {
+            deletion.meta = Meta::of_object(&object.value, &self.search.query.selector);
+            let is_terminating = deletion.meta.as_ref().is_some_and(|meta| meta.is_terminating);
+            if !is_terminating || deletion.versions.len() == 1 {
+                return;
+            }
+            if let Some(revision) = deletion.versions.pop()
+                && self.past.answer.scope != Scope::Objects
+            {
+                deletion.began_earlier(revision);
+            }
+        }
+    }
+
+    async fn objects(&self, chosen: &[Deletion]) -> (Vec<Object>, Vec<Unavailable>) {
+        let reads =
+            futures::stream::iter(chosen.iter().map(|deletion| self.last_version(deletion)));
+        let results: Vec<_> = reads.buffered(CONCURRENT_READS).collect().await;
+        let mut objects = Vec::new();
+        let mut unavailable = Vec::new();
+        for (Deletion { key, .. }, result) in chosen.iter().zip(results) {
+            match result {
+                Ok(object) => objects.push(object),
+                Err(why) => {
+                    unavailable.push(Unavailable { name: key.to_string(), why: why.to_string() })
+                }
+            }
+        }
+        (objects, unavailable)
+    }
+
+    async fn last_version(&self, deletion: &Deletion) -> Result<Object, Unreadable> {
+        let written = *deletion.versions.last().ok_or(Unreadable::Missing)?;
+        let resource = self.resources.iter().find(|resource| resource.has(&deletion.key));
+        let resource = resource.ok_or(Unreadable::NotServed)?.clone();
+        let value = read_at(&self.past.client, &resource, &deletion.key, written).await?;
+        // The version may be older than the history, but the revision before its deletion is in it.
+        let revision = written.max(deletion.began - 1);
+        Ok(Object { resource, value, is_named: self.search.names(deletion), revision })
+    }
+}
+
+fn pick(all: &[Deletion], indexes: impl IntoIterator<Item = usize>) -> Vec<Deletion> {
+    indexes.into_iter().filter_map(|index| all.get(index)).cloned().collect()
 }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::time::Instant;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::{Duration, Instant};
 
 use etcd_operator_bed::layout::PAUSE_IMAGE;
 use serde_json::{Value, json};
@@ -15,6 +16,12 @@ use crate::support::objects::{NAMESPACE, kubectl};
 const KINDS: &str = "namespaces,configmaps,secrets,services,serviceaccounts,deployments,daemonsets,roles,\
     rolebindings,clusterroles,clusterrolebindings,networkpolicies,poddisruptionbudgets,crds,apiservices,\
     validatingwebhookconfigurations,mutatingwebhookconfigurations";
+
+/// How the names start of the objects that [`with_churn`] creates and deletes.
+const CHURN: &str = "churn-";
+const CHURN_PAUSE: Duration = Duration::from_secs(1);
+/// So many rounds come before the first accident.
+const EARLY_ROUNDS: usize = 6;
 
 pub(crate) fn adopted() -> Fixture {
     let fixture = Fixture::kubeadm(1);
@@ -43,36 +50,66 @@ pub(crate) fn printed<'a>(output: &'a str, after: &str) -> &'a str {
 /// Every object of the usual kinds and of the definitions, with its owners by name.
 fn objects(fixture: &Fixture) -> BTreeMap<String, Value> {
     let definitions = run(fixture, "get crds -o jsonpath={.items[*].metadata.name}");
-    let custom = definitions.split(' ').filter(|it| !it.ends_with("etcd.database.coreos.com"));
+    let custom = definitions.split(' ').filter(|name| !name.ends_with("etcd.database.coreos.com"));
     let kinds = Vec::from_iter([KINDS].into_iter().chain(custom)).join(",");
     let mut list: Value =
         serde_json::from_str(&run(fixture, &format!("get {kinds} -A -o json"))).unwrap();
     let all = list["items"].as_array_mut().unwrap();
-    let name = |it: &Value| {
-        format!("{} {} {}", it["kind"], it["metadata"]["namespace"], it["metadata"]["name"])
+    let name = |object: &Value| {
+        format!(
+            "{} {} {}",
+            object["kind"], object["metadata"]["namespace"], object["metadata"]["name"]
+        )
     };
-    let names =
-        BTreeMap::from_iter(all.iter().map(|it| (it["metadata"]["uid"].to_string(), name(it))));
+    let names = BTreeMap::from_iter(
+        all.iter().map(|object| (object["metadata"]["uid"].to_string(), name(object))),
+    );
     let plain = |object: &mut Value| {
         let (name, metadata) = (name(object), object["metadata"].take());
         let owners = metadata["ownerReferences"].as_array().into_iter().flatten();
-        let owners = Vec::from_iter(owners.map(|it| names.get(&it["uid"].to_string())));
+        let owners = Vec::from_iter(owners.map(|owner| names.get(&owner["uid"].to_string())));
         object["metadata"] = json!([metadata["labels"], metadata["annotations"], owners]);
         object["status"] = Value::Null;
         (name, object.take())
     };
-    all.iter_mut().filter(|it| it["metadata"]["namespace"] != NAMESPACE).map(plain).collect()
+    all.retain(|object| {
+        object["metadata"]["namespace"] != NAMESPACE && !name(object).contains(CHURN)
+    });
+    all.iter_mut().map(plain).collect()
+}
+
+/// Runs `act` while a client keeps creating and deleting objects that have no owner, of kinds that
+/// the accidents take too. None of them may come back.
+fn with_churn(fixture: &Fixture, act: impl FnOnce()) {
+    let round = |number: usize| {
+        let name = format!("{CHURN}{number}");
+        run(fixture, &format!("create configmap {name}"));
+        run(fixture, &format!("create clusterrole {name} --verb=get --resource=pods"));
+        run(fixture, &format!("delete configmap,clusterrole {name}"));
+    };
+    (0..EARLY_ROUNDS).for_each(round);
+    std::thread::scope(|scope| {
+        // The sender is dropped when `act` returns or panics.
+        let (_sender, receiver) = channel::<()>();
+        let goes_on =
+            move |_: &usize| receiver.recv_timeout(CHURN_PAUSE) == Err(RecvTimeoutError::Timeout);
+        scope.spawn(move || (EARLY_ROUNDS..usize::MAX).take_while(goes_on).for_each(round));
+        act();
+    });
+    assert!(!run(fixture, "get configmaps,clusterroles -o name").contains(CHURN));
 }
 
 /// Runs an accident, and then the command that `history` prints for it.
 fn is_undone(fixture: &Fixture, accident: &[String]) {
-    let (before, since) = (objects(fixture), crate::support::space::revision(fixture));
+    let before = objects(fixture);
+    let since = crate::support::space::revision(fixture);
     accident.iter().for_each(|line| _ = run(fixture, line));
     assert!(objects(fixture).len() < before.len(), "{accident:?} has deleted nothing");
     let history =
         plugin(fixture, &format!("history --since {since} -A --deleted"), 0, &["deleted"]);
+    assert!(!history.contains(CHURN));
     // A slow machine may pause for so long that it is several bursts.
-    for line in history.lines().filter(|it| it.contains("undo: ")) {
+    for line in history.lines().filter(|line| line.contains("undo: ")) {
         plugin(fixture, &format!("{} --yes", printed(line, "undo: ")), 0, &["Brought back"]);
     }
     let after = objects(fixture);
@@ -91,7 +128,7 @@ pub(crate) fn object(
     rest["apiVersion"] = api_version.into();
     rest["kind"] = kind.into();
     rest["metadata"]["name"] = name.into();
-    rest["metadata"]["namespace"] = Some(namespace).filter(|it| !it.is_empty()).into();
+    rest["metadata"]["namespace"] = Some(namespace).filter(|name| !name.is_empty()).into();
     rest
 }
 
@@ -104,24 +141,25 @@ pub(crate) fn deployment(namespace: &str, name: &str, replicas: u64, volumes: Va
     object("apps/v1", "Deployment", namespace, name, json!({"spec": spec}))
 }
 
-fn definition(plural: &str) -> Value {
+pub(super) fn definition(kind: &str, group: &str) -> Value {
+    let plural = format!("{}s", kind.to_lowercase());
     let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
     let spec = json!({
-        "group": "example.com",
+        "group": group,
         "scope": "Namespaced",
-        "names": {"plural": plural, "kind": "Gadget"},
+        "names": {"plural": plural, "kind": kind},
         "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
     });
-    let name = format!("{plural}.example.com");
+    let name = format!("{plural}.{group}");
     object("apiextensions.k8s.io/v1", "CustomResourceDefinition", "", &name, json!({"spec": spec}))
 }
 
 /// One file for each object, named as a user would, so that they are in no useful order.
 fn write(dir: &Path, objects: &[Value]) {
     std::fs::create_dir_all(dir).unwrap();
-    for (index, it) in objects.iter().enumerate() {
-        let name = format!("{}-{index}.json", it["kind"].as_str().unwrap().to_lowercase());
-        std::fs::write(dir.join(name), it.to_string()).unwrap();
+    for (index, object) in objects.iter().enumerate() {
+        let name = format!("{}-{index}.json", object["kind"].as_str().unwrap().to_lowercase());
+        std::fs::write(dir.join(name), object.to_string()).unwrap();
     }
 }
 
@@ -133,15 +171,16 @@ fn apply(fixture: &Fixture, dir: &Path) {
 #[test]
 #[ignore = "needs a test bed"]
 fn the_undo_that_history_prints_makes_the_cluster_equal_its_past() {
-    let mut seed: u64 = std::env::var("TEST_SEED").map_or(1, |it| it.parse().unwrap());
+    let mut seed: u64 = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("== TEST_SEED={seed}");
     let mut random = |limit: u64| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (seed >> 33) % limit
     };
-    let (fixture, spaces) = (adopted(), ["one", "two", "three"]);
-    let mut all = Vec::from(spaces.map(|it| object("v1", "Namespace", "", it, json!({}))));
-    all.push(definition("gadgets"));
+    let fixture = adopted();
+    let spaces = ["one", "two", "three"];
+    let mut all = Vec::from(spaces.map(|name| object("v1", "Namespace", "", name, json!({}))));
+    all.push(definition("Gadget", "example.com"));
     for number in 0..60 {
         let (space, name, value) =
             (spaces[random(3) as usize], format!("o{number}"), random(1000).to_string());
@@ -159,9 +198,9 @@ fn the_undo_that_history_prints_makes_the_cluster_equal_its_past() {
     let dir = fixture.bed.layout.shared().join("manifests");
     write(&dir, &all);
     apply(&fixture, &dir);
-    for gadget in all.iter().filter(|it| it["kind"] == "Gadget") {
+    for gadget in all.iter().filter(|object| object["kind"] == "Gadget") {
         let [space, name] =
-            ["namespace", "name"].map(|it| gadget["metadata"][it].as_str().unwrap());
+            ["namespace", "name"].map(|field| gadget["metadata"][field].as_str().unwrap());
         let uid =
             run(&fixture, &format!("get gadget {name} -n {space} -o jsonpath={{.metadata.uid}}"));
         let owner = json!({"apiVersion": "example.com/v1", "kind": "Gadget", "name": name, "uid": uid, "controller": true});
@@ -176,14 +215,26 @@ fn the_undo_that_history_prints_makes_the_cluster_equal_its_past() {
         "delete crd gadgets.example.com".to_owned(),
     ];
     some.remove(random(4) as usize);
-    is_undone(&fixture, &some);
-    is_undone(&fixture, std::slice::from_ref(&everything));
+    with_churn(&fixture, || {
+        is_undone(&fixture, &some);
+        is_undone(&fixture, std::slice::from_ref(&everything));
 
-    run(&fixture, &everything);
-    let rest = ["gadgets.example.com", "Still missing from the same accident"];
-    plugin(&fixture, "undelete ns one --yes", 3, &rest);
-    plugin(&fixture, &format!("undelete -f {} --yes", dir.display()), 0, &["Unchanged, and kept"]);
-    run(&fixture, &format!("get -f {}", dir.display()));
+        run(&fixture, "create rolebinding revoked -n one --clusterrole=admin --user=intern");
+        run(&fixture, "delete rolebinding revoked -n one");
+        run(&fixture, &everything);
+        let rest = ["Deleted at the same time", "maybe of the same accident"];
+        assert!(!plugin(&fixture, "undelete ns one --yes", 3, &rest).contains(CHURN));
+        assert_eq!(run(&fixture, "get rolebindings -n one -o name").trim(), "");
+        // Otherwise the next command would name it as missing too.
+        run(&fixture, "create rolebinding revoked -n one --clusterrole=view --user=intern");
+        plugin(
+            &fixture,
+            &format!("undelete -f {} --yes", dir.display()),
+            0,
+            &["Unchanged, and kept"],
+        );
+        run(&fixture, &format!("get -f {}", dir.display()));
+    });
 
     // Those of an application, such as kube-prometheus.
     if let Ok(dir) = std::env::var("MANIFESTS") {
@@ -198,7 +249,7 @@ fn a_claim_in_use_an_overwritten_object_and_the_controller_itself_come_back() {
     let fixture = adopted();
     a_claim_in_use_keeps_its_volume(&fixture);
 
-    let file = String::from_iter((0..60).map(|it| format!("line {it}\n")));
+    let file = String::from_iter((0..60).map(|number| format!("line {number}\n")));
     let config = |text: &str| {
         let rest = json!({"metadata": {"labels": {"kustomize.toolkit.fluxcd.io/name": "a"}}, "data": {"file": text}});
         fixture.bed.apply(&object("v1", "ConfigMap", "default", "web", rest)).unwrap();
@@ -265,8 +316,8 @@ fn a_namespace_that_its_own_api_service_holds_comes_back_without_a_pod_network(f
         "v1.metrics.example.com",
         json!({"spec": spec}),
     );
-    for it in [object("v1", "Namespace", "", "metrics", json!({})), api] {
-        fixture.bed.apply(&it).unwrap();
+    for new in [object("v1", "Namespace", "", "metrics", json!({})), api] {
+        fixture.bed.apply(&new).unwrap();
     }
     run(fixture, "wait --for=condition=Available=False apiservice/v1.metrics.example.com");
     run(fixture, "delete namespace metrics --wait=false");
@@ -277,7 +328,7 @@ fn a_namespace_that_its_own_api_service_holds_comes_back_without_a_pod_network(f
     let configs = fixture.bed.layout.disk(&fixture.bed.options().all()[0], "etc/kubernetes/cni");
     std::fs::read_dir(configs)
         .unwrap()
-        .for_each(|it| std::fs::remove_file(it.unwrap().path()).unwrap());
+        .for_each(|entry| std::fs::remove_file(entry.unwrap().path()).unwrap());
     run(fixture, "wait --timeout=200s --for=condition=Ready=False node/cp1");
     run(fixture, "wait --timeout=200s --for=delete namespace/metrics");
     let both = "undelete ns/metrics apiservice/v1.metrics.example.com --yes";
@@ -289,12 +340,12 @@ fn a_claim_in_use_keeps_its_volume(fixture: &Fixture) {
     let volume = json!({"capacity": size, "accessModes": modes, "persistentVolumeReclaimPolicy": "Delete", "hostPath": {"path": "/tmp/data"}});
     let claim = json!({"accessModes": modes, "resources": {"requests": size}});
     let mounted = json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
-    for it in [
+    for new in [
         object("v1", "PersistentVolume", "", "data", json!({"spec": volume})),
         object("v1", "PersistentVolumeClaim", "default", "data", json!({"spec": claim})),
         deployment("default", "db", 1, mounted),
     ] {
-        fixture.bed.apply(&it).unwrap();
+        fixture.bed.apply(&new).unwrap();
     }
     run(fixture, "rollout status deployment/db --timeout=200s");
     run(fixture, "delete pvc data --wait=false");

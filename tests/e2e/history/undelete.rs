@@ -6,15 +6,12 @@ use std::time::Instant;
 use etcd_operator_bed::layout::{OPERATOR_IMAGE, PAUSE_IMAGE};
 use serde_json::{Value, json};
 
+use super::accidents::{definition, object, plugin, printed, run};
 use super::{KEY_FILE, encrypt, until_recorded, write_a_snapshots_worth};
 use crate::support::kubeadm::LIMIT;
-use crate::support::objects::{NAMESPACE, kubectl, status};
+use crate::support::objects::{NAMESPACE, status};
 use crate::support::workload::{RATE, assert_unnoticed};
 use crate::support::{Fixture, space, text_of};
-
-fn run(fixture: &Fixture, line: &str) -> String {
-    kubectl(fixture, &Vec::from_iter(line.split(' ')))
-}
 
 fn get(fixture: &Fixture, object: &str) -> Value {
     serde_json::from_str(&run(
@@ -47,19 +44,7 @@ fn encrypted_cluster() -> Fixture {
 }
 
 fn open_shop(fixture: &Fixture) {
-    let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
-    let definition = json!({
-        "apiVersion": "apiextensions.k8s.io/v1",
-        "kind": "CustomResourceDefinition",
-        "metadata": {"name": "widgets.example.com"},
-        "spec": {
-            "group": "example.com",
-            "scope": "Namespaced",
-            "names": {"plural": "widgets", "kind": "Widget"},
-            "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
-        },
-    });
-    fixture.bed.apply(&definition).unwrap();
+    fixture.bed.apply(&definition("Widget", "example.com")).unwrap();
     let file = fixture.bed.layout.shared().join("shop.yaml");
     let shop = include_str!("shop.yaml").replace("PAUSE_IMAGE", PAUSE_IMAGE);
     std::fs::write(&file, shop.replace("OPERATOR_IMAGE", OPERATOR_IMAGE)).unwrap();
@@ -163,9 +148,8 @@ fn a_namespace_is_looked_at_and_brought_back_and_so_are_a_definition_and_a_helm_
 
     // etcd's own history is enough for the last minutes.
     run(&fixture, &format!("delete etcdbackup default -n {NAMESPACE}"));
-    // Otherwise the two deletions would count as one accident.
-    std::thread::sleep(std::time::Duration::from_secs(12));
     a_helm_release_comes_back(&fixture);
+    a_revoked_binding_a_pod_and_a_volume_snapshot_are_named(&fixture);
     fixture.until("the temporary pods are gone", LIMIT, || {
         !run(&fixture, "get pods -A").contains("etcd-past")
     });
@@ -218,4 +202,36 @@ fn a_helm_release_comes_back(fixture: &Fixture) {
     assert_eq!(get(fixture, "configmap/blog")["data"]["title"], "two");
     helm("upgrade blog CHART --set title=three");
     assert_eq!(get(fixture, "configmap/blog")["data"]["title"], "three");
+}
+
+fn a_revoked_binding_a_pod_and_a_volume_snapshot_are_named(fixture: &Fixture) {
+    let mut snapshots = definition("VolumeSnapshot", "snapshot.storage.k8s.io");
+    snapshots["metadata"]["annotations"] = json!({"api-approved.kubernetes.io": "unapproved"});
+    let snapshot = json!({
+        "spec": {"source": {"persistentVolumeClaimName": "orders"}},
+        "status": {"boundVolumeSnapshotContentName": "snapcontent-1"},
+    });
+    let pod = json!({"nodeName": "cp1", "containers": [{"name": "a", "image": PAUSE_IMAGE}]});
+    run(fixture, "create namespace lab");
+    for new in [
+        snapshots,
+        object("snapshot.storage.k8s.io/v1", "VolumeSnapshot", "lab", "monday", snapshot),
+        object("v1", "Pod", "lab", "bare", json!({"spec": pod})),
+    ] {
+        fixture.until("the object is accepted", LIMIT, || fixture.bed.apply(&new).is_ok());
+    }
+    run(fixture, "create rolebinding intern -n lab --clusterrole=admin --user=intern");
+    let advice = "kubectl etcd history --deleted -n lab";
+    assert!(!plugin(fixture, "undelete ns lab", 1, &[advice]).contains("revert"));
+
+    run(fixture, "delete rolebinding intern -n lab");
+    run(fixture, "delete namespace lab");
+    let says =
+        ["left out: rolebindings/intern", "old node cp1", "snapcontent-1", "Not brought back: 1"];
+    let output = plugin(fixture, "undelete ns lab --yes", 3, &says);
+    let names = || run(fixture, "get pods,rolebindings,volumesnapshots -n lab -o name");
+    assert_eq!(names().trim(), "pod/bare");
+
+    plugin(fixture, &format!("{} --yes", printed(&output, "\n  If ")), 3, &["back 1 object"]);
+    assert!(names().contains("intern"));
 }

@@ -54,13 +54,17 @@ fn compact_and_take_snapshot(history: &History, member: &Member) -> i64 {
     member.etcdctl(&["compact", "--physical", &revision.to_string()]);
     let (id, recipients) = (format!("later-{revision}"), history.recipients.clone());
     let request = Request { id, recipients, cluster_id: None, ..request("continuous") };
+    take_snapshot(history, member, &request);
+    revision
+}
+
+fn take_snapshot(history: &History, member: &Member, request: &Request) {
     runtime().block_on(async {
         let etcd = EtcdClient::like_etcdctl(&member.url, None).await.unwrap();
-        take(&etcd, &history.store(), &NoLimit, &request, now(), &Progress::default())
+        take(&etcd, &history.store(), &NoLimit, request, now(), &Progress::default())
             .await
             .unwrap();
     });
-    revision
 }
 
 fn a_deletion_is_found(program: PathBuf) {
@@ -80,11 +84,13 @@ fn a_deletion_is_found(program: PathBuf) {
     let (answer, mut past) = deletion(DEFINITION).unwrap();
     past.members[0].program = program;
     past.start_all();
-    assert_eq!(Vec::from_iter(answer.changes.iter().map(|it| it.version)), [1, 2, 0]);
+    assert_eq!(Vec::from_iter(answer.changes.iter().map(|change| change.version)), [1, 2, 0]);
     assert_eq!(answer.first, last.revision);
     assert!(State::of(&past.members[0], last.revision).records == last.records);
-    let revived =
-        State::of(&past.members[0], 0).records.into_iter().find(|it| it.0 == DEFINITION.as_bytes());
+    let revived = State::of(&past.members[0], 0)
+        .records
+        .into_iter()
+        .find(|record| record.0 == DEFINITION.as_bytes());
     assert_eq!(revived.unwrap().1, b"{}");
     assert!(deletion("/other").err().unwrap().to_string().contains("was not deleted since 20"));
 }
@@ -112,7 +118,7 @@ fn etcd_3_7_serves_the_time_before_a_deletion() {
 fn more_deletions_than_a_pods_log_can_hold_are_refused() {
     let (cluster, history) = (Cluster::start(1, &["--max-txn-ops=16000"]), History::new());
     let member = &cluster.members[0];
-    let put = |it| etcd_client::TxnOp::put(key(&format!("s{it}")), "1", None);
+    let put = |number| etcd_client::TxnOp::put(key(&format!("s{number}")), "1", None);
     let all = etcd_client::Txn::new().and_then(Vec::from_iter((0..15_001).map(put)));
     member.call(async |etcd| etcd.txn(all).await.unwrap());
     let recording = history.record(&cluster);
@@ -150,7 +156,7 @@ fn a_deletion_is_read_from_the_newest_snapshot_that_can_answer() {
 
     let answer = |name: &str, from_oldest| {
         let (answer, _) = ask(&history, &undo(name, from_oldest)).unwrap();
-        let own = answer.deletions.into_iter().find(|it| it.key.name == name).unwrap();
+        let own = answer.deletions.into_iter().find(|deletion| deletion.key.name == name).unwrap();
         (answer.start, answer.has_older, own.versions)
     };
     for (name, snapshot) in [("quick", third), ("early", first)] {
@@ -161,9 +167,11 @@ fn a_deletion_is_read_from_the_newest_snapshot_that_can_answer() {
     assert_eq!([false, true].map(|from_oldest| answer("slow", from_oldest).2.len()), [1, 2]);
 
     let catalog = history.catalog();
-    let snapshots = catalog.backups.iter().filter(|it| it.manifest.revision < third);
-    let segments = catalog.segments.keys().filter(|it| it.last <= third);
-    for name in snapshots.map(|it| it.name.data()).chain(segments.map(|it| it.name())) {
+    let snapshots = catalog.backups.iter().filter(|backup| backup.manifest.revision < third);
+    let segments = catalog.segments.keys().filter(|segment| segment.last <= third);
+    for name in
+        snapshots.map(|backup| backup.name.data()).chain(segments.map(|segment| segment.name()))
+    {
         let file = history.path().join(name);
         std::fs::write(&file, vec![0; std::fs::read(&file).unwrap().len()]).unwrap();
     }
@@ -195,12 +203,48 @@ fn only_the_deleted_object_is_in_the_database_also_from_before_a_gap() {
     let database = past.members[0].root.join("data/member/snap/db");
     assert!(std::fs::metadata(database).unwrap().len() < 1_000_000);
     assert_eq!(answer.deletions[0].versions, [2]);
+    assert!(answer.former_history.is_some_and(|former| !former.is_abandoned));
     past.start_all();
     let keys = |revision| {
         let records = State::of(&past.members[0], revision).records.into_iter();
-        Vec::from_iter(records.map(|it| String::from_utf8(it.0).unwrap()))
+        Vec::from_iter(records.map(|record| String::from_utf8(record.0).unwrap()))
     };
     assert_eq!([keys(2), keys(0)], [[key("object")], ["etcd-operator/past".into()]]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_history_that_a_restore_has_abandoned_is_read_only_on_request_and_the_answer_says_so() {
+    let history = History::new();
+    let cluster = Cluster::start(1, &[]);
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    cluster.members[0].etcdctl(&["put", &key("discarded"), "1"]);
+    cluster.members[0].etcdctl(&["del", &key("discarded")]);
+    history.reaches(3, &recording);
+    drop(recording);
+
+    // The operator's restore begins a lineage, with higher revisions.
+    let restored = Cluster::start(1, &[]);
+    let newest = Writes::new().make(&restored.members[0], 20).revision;
+    let request =
+        Request { id: "restored".into(), lineage: 9, cluster_id: None, ..request("continuous") };
+    take_snapshot(&history, &restored.members[0], &request);
+
+    let (answer, _) = ask(&history, &undo("discarded", false)).unwrap();
+    assert_eq!((answer.last, answer.deletions, answer.former_history), (newest, vec![], None));
+    let (answer, _) = ask(&history, &Question::At(Moment::Revision(2))).unwrap();
+    let former = answer.former_history.unwrap();
+    assert!(former.is_abandoned && !former.are_revisions_reused && former.revision == 3);
+
+    let only_snapshot = history.catalog().backups.pop().unwrap().name.data();
+    std::fs::remove_file(history.path().join(only_snapshot)).unwrap();
+    for question in [undo("discarded", false), Question::At(Moment::Latest)] {
+        let refusal = ask(&history, &question).err().unwrap().to_string();
+        assert!(refusal.contains("name revision 3"), "{refusal}");
+    }
+    let (answer, _) = ask(&history, &Question::At(Moment::Revision(3))).unwrap();
+    assert!(answer.former_history.unwrap().is_abandoned);
 }
 
 #[test]
@@ -232,11 +276,11 @@ fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
     let [own, other] = ["own", "other"].map(|name| {
         let (cluster, file) = (Cluster::start(1, &[]), dir.path().join(name));
         let recording = (name == "own").then(|| history.record(&cluster));
-        recording.iter().for_each(|it| it.says("took the snapshot"));
+        recording.iter().for_each(|recording| recording.says("took the snapshot"));
         for args in [&["put", "a", "1"][..], &["put", "b", name], &["del", "a"]] {
             cluster.members[0].etcdctl(args);
         }
-        recording.iter().for_each(|it| history.reaches(4, it));
+        recording.iter().for_each(|recording| history.reaches(4, recording));
         cluster.members[0].etcdctl(&["snapshot", "save", file.to_str().unwrap()]);
         file
     });
