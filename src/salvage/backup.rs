@@ -38,11 +38,8 @@ pub(crate) fn salvage(member: Member<'_>, pages: &Pages, output: &Output) -> Res
     let backup = Forest::of(pages);
     let Evidence { files, database, .. } = member.evidence;
 
-    let no_pages = Pages::default();
-    let no_database = Forest::of(&no_pages);
     let no_log = Entries::default();
-    let alone =
-        Attempt::run(&backup, Evidence::read(files, &no_database, &no_log, Some(&backup))?)?;
+    let alone = Attempt::run(&backup, Evidence::read(files, &backup, &no_log, None)?)?;
     let log = member.evidence.log.entries;
     let joined = Attempt::run(&backup, Evidence::read(files, database, log, Some(&backup))?)?;
 

@@ -15,7 +15,7 @@ use crate::tree::Forest;
 
 pub(crate) struct Evidence<'a> {
     pub(crate) files: &'a Files,
-    /// It has no pages if the database is missing.
+    /// It has no pages if the database is missing. A backup by itself takes this place.
     pub(crate) database: &'a Forest<'a>,
     pub(crate) backup: Option<&'a Forest<'a>>,
     pub(crate) buckets: Buckets,

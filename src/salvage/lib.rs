@@ -93,6 +93,24 @@ pub fn salvage(input: &Input, backup: Option<&Path>, out: &Path) -> Result<Repor
     Ok(Report { backup: unusable, other_voters, ..output.write(outcome, &member.evidence)? })
 }
 
+/// Like [`salvage`], for a backup that no files of a member continue. The result is partial, because
+/// there may have been later writes.
+///
+/// # Errors
+/// When the backup is damaged, or the file system fails.
+pub fn salvage_backup(backup: &Path, out: &Path) -> Result<Report, Error> {
+    let output = Output::new(out)?;
+    let (file, pages) = backup::open(backup)?;
+    let files = Files { database: None, backup: Some(file), replayed: output.scratch_file()? };
+    let forest = Forest::of(&pages);
+    let no_log = Entries::default();
+    let evidence = Evidence::read(&files, &forest, &no_log, None)?;
+    let mut outcome = replay::from_file(&forest, &evidence)?;
+    outcome.doubts =
+        vec![Doubt::LogNotReplayed { why: "no log is shown to continue the backup".into() }];
+    output.write(outcome, &evidence)
+}
+
 /// The members that the newest readable page of a database lists. The whole file is read.
 #[must_use]
 pub fn members(database: &Path) -> Vec<client::Member> {

@@ -85,14 +85,11 @@ impl Search<'_> {
             if !self.may_write(&entry) {
                 continue;
             }
-            if self.certainly_puts(&entry, &|_| true) {
+            if self.certainly_runs(&entry, &|op| op.put.is_some()) {
                 certain_revisions += 1;
-                // The keys that exist have not changed since the last put.
-                if certain_revisions >= revisions
-                    || self.certainly_puts(&entry, &|key| self.exists(key))
-                {
-                    break;
-                }
+            }
+            if certain_revisions >= revisions || self.changes_existing_key(&entry) {
+                return Ok(candidates);
             }
             let fits = deleted.as_ref().is_none_or(|key| entry.may_delete(key));
             self.passed.push(entry);
@@ -100,18 +97,29 @@ impl Search<'_> {
                 candidates.push(position);
             }
         }
+        // No entry was certainly later, so the log may also end before the revision.
+        if !candidates.is_empty() {
+            candidates.push(log.end() - 1);
+        }
         Ok(candidates)
     }
 
-    fn exists(&self, key: &Bytes) -> bool {
-        self.keys.record(KeyId::of(key)).is_some()
+    /// Such an entry is later than the keyspace, whose keys have not changed since the last put.
+    fn changes_existing_key(&self, entry: &Entry) -> bool {
+        let exists = |key: &Bytes| self.keys.record(KeyId::of(key)).is_some();
+        self.certainly_runs(entry, &|op| match (&op.put, &op.delete) {
+            (Some(put), _) => exists(&put.key),
+            (None, Some(delete)) => delete.end.is_empty() && exists(&delete.key),
+            (None, None) => false,
+        })
     }
 
     /// Whether one of the passed entries has put a key that none after it can have deleted.
     fn leaves_newer_key(&self) -> bool {
         self.passed.iter().enumerate().any(|(number, entry)| {
             let later = || self.passed.iter().skip(number + 1);
-            self.certainly_puts(entry, &|key| !later().any(|later| later.may_delete(key)))
+            let stays = |put: &Put| !later().any(|later| later.may_delete(&put.key));
+            self.certainly_runs(entry, &|op| op.put.as_ref().is_some_and(stays))
         })
     }
 
@@ -121,14 +129,14 @@ impl Search<'_> {
         has_write && self.evidence.log.alarms.admission(&op, *position) != Admission::Rejected
     }
 
-    /// Whether an entry puts a key for which `is_wanted` holds, however its comparisons turn out.
-    fn certainly_puts(&self, entry: &Entry, is_wanted: &dyn Fn(&Bytes) -> bool) -> bool {
+    /// Whether an entry runs a wanted operation, however its comparisons turn out.
+    fn certainly_runs(&self, entry: &Entry, is_wanted: &dyn Fn(&Op) -> bool) -> bool {
         let op = entry.request.op();
         let admission = self.evidence.log.alarms.admission(&op, entry.position);
         admission == Admission::Admitted
             && !self.evidence.buckets.is_auth_enabled()
             && self.cannot_fail(&op, entry.position)
-            && self.puts_in_each_branch(&op, is_wanted)
+            && self.is_in_each_branch(&op, is_wanted)
     }
 
     fn cannot_fail(&self, op: &Op, position: Position) -> bool {
@@ -140,12 +148,12 @@ impl Search<'_> {
             && op.branches().all(|inner| self.cannot_fail(inner, position))
     }
 
-    fn puts_in_each_branch(&self, op: &Op, is_wanted: &dyn Fn(&Bytes) -> bool) -> bool {
+    fn is_in_each_branch(&self, op: &Op, is_wanted: &dyn Fn(&Op) -> bool) -> bool {
         let Some(txn) = &op.txn else {
-            return op.put.as_ref().is_some_and(|put| is_wanted(&put.key));
+            return is_wanted(op);
         };
-        let puts = |branch: &[Op]| branch.iter().any(|op| self.puts_in_each_branch(op, is_wanted));
-        self.possible_branches(txn).into_iter().all(puts)
+        let has_one = |branch: &[Op]| branch.iter().any(|op| self.is_in_each_branch(op, is_wanted));
+        self.possible_branches(txn).into_iter().all(has_one)
     }
 
     /// Only the comparisons of keys that exist can be decided, because those have not changed.

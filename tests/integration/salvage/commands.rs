@@ -16,7 +16,7 @@ use crate::doctor::harness::{Cluster, operator, text};
 use crate::history::harness::History;
 use crate::keeper::common::{etcd_bin, other_etcd};
 
-fn command(data: &Path, out: &Path, flags: &[&str]) -> (Output, Value) {
+pub fn command(data: &Path, out: &Path, flags: &[&str]) -> (Output, Value) {
     let _ = fs::remove_file(out);
     let mut command = operator();
     let output = command

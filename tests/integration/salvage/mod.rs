@@ -3,4 +3,6 @@
 mod commands;
 mod cuts;
 mod etcd;
+mod histories;
+mod verify;
 mod workload;

@@ -1,0 +1,301 @@
+//! What `snapshot salvage` returns after two events in a row, such as a restore and a power cut.
+//!
+//! Each test plays a story on one real etcd, and compares the result with what that etcd has served.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, DeleteOptions, Txn, TxnOp};
+use serde_json::Value;
+
+use super::commands::command;
+use super::cuts::served;
+use super::etcd::{Etcd, Keys, Program};
+use crate::doctor::harness::{Cluster, operator, text};
+use crate::keeper::common::etcd_bin;
+
+const BUMP: &[&str] = &["--bump-revision=1000", "--mark-compacted"];
+/// Puts then reach the database only when a snapshot is saved, so the later ones are only in the log.
+const RARE_COMMITS: &[&str] = &["--backend-batch-interval=1h"];
+
+struct Story {
+    etcd: Etcd,
+    program: Program,
+    dir: tempfile::TempDir,
+}
+
+/// A data directory or a backup, with the keys and the revision that etcd served at the time.
+struct Saved {
+    path: PathBuf,
+    state: (Keys, i64),
+}
+
+impl Story {
+    fn start() -> Self {
+        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let program = Program::new(&etcd_bin("etcd"));
+        let etcd = program.start(&dir.path().join("data"), RARE_COMMITS).unwrap();
+        Self { etcd, program, dir }
+    }
+
+    /// A cluster whose log lacks its first keys.
+    fn start_restored() -> Self {
+        let story = Self::start();
+        story.put("first", 5);
+        let first = story.backup("first");
+        story.restore(&first, &[])
+    }
+
+    fn restore(self, backup: &Saved, flags: &[&str]) -> Self {
+        let Self { etcd, program, dir } = self;
+        drop(etcd);
+        let data = dir.path().join("data");
+        fs::remove_dir_all(&data).unwrap();
+        assert!(program.restore(&backup.path, &data, flags));
+        Self { etcd: program.start(&data, RARE_COMMITS).unwrap(), program, dir }
+    }
+
+    fn call<T>(&self, request: impl AsyncFnOnce(Client) -> T) -> T {
+        self.etcd.runtime.block_on(request(self.etcd.client.clone()))
+    }
+
+    /// Puts `PREFIX/0` and so on, with values that differ from those of earlier calls.
+    fn put(&self, prefix: &str, count: usize) {
+        let (_, revision) = self.etcd.keys(0).unwrap();
+        for number in 0..count {
+            let key = format!("{prefix}/{number}");
+            self.call(async |mut etcd| etcd.put(key, revision.to_string(), None).await).unwrap();
+        }
+    }
+
+    fn delete(&self, key: &str, options: DeleteOptions) {
+        self.call(async |mut etcd| etcd.delete(key, Some(options)).await).unwrap();
+    }
+
+    fn no_space(&self, action: AlarmAction) {
+        let mut options = AlarmOptions::new();
+        options.with_member(1);
+        self.call(async |mut etcd| etcd.alarm(action, AlarmType::Nospace, Some(options)).await)
+            .unwrap();
+    }
+
+    /// Returns whether etcd has accepted it.
+    fn nested_put(&self) -> bool {
+        let inner = Txn::new().and_then([TxnOp::put("nested", "1", None)]);
+        self.call(async |mut etcd| etcd.txn(Txn::new().and_then([TxnOp::txn(inner)])).await).is_ok()
+    }
+
+    fn saved(&self, name: &str) -> Saved {
+        Saved { path: self.dir.path().join(name), state: self.etcd.keys(0).unwrap() }
+    }
+
+    fn backup(&self, name: &str) -> Saved {
+        let backup = self.saved(name);
+        self.etcd.save(&backup.path);
+        backup
+    }
+
+    /// A backup without old revisions, as a continuous one gives.
+    fn compacted_backup(&self, name: &str) -> Saved {
+        let backup = self.saved(name);
+        command(&self.backup("whole").path, &backup.path, &[]);
+        backup
+    }
+
+    /// The data directory as a power cut would leave it now.
+    fn power_cut(&self, name: &str) -> Saved {
+        let copy = self.saved(name);
+        let mut cp = Command::new("cp");
+        cp.args(["-r", "--sparse=always"]).arg(self.dir.path().join("data")).arg(&copy.path);
+        assert!(cp.status().unwrap().success());
+        copy
+    }
+}
+
+impl Saved {
+    fn without_database(self) -> Self {
+        fs::remove_file(self.path.join("member/snap/db")).unwrap();
+        self
+    }
+
+    fn salvage(&self, backup: Option<&Saved>) -> Salvaged {
+        let out = self.path.with_extension("out");
+        let flags = backup.iter().flat_map(|backup| ["--backup", backup.path.to_str().unwrap()]);
+        let (output, json) = command(&self.path, &out, &Vec::from_iter(flags));
+        let code = if json["complete"] == true { 0 } else { 3 };
+        assert_eq!(output.status.code(), Some(code), "{}", text(&output));
+        Salvaged { out, json }
+    }
+}
+
+struct Salvaged {
+    out: PathBuf,
+    json: Value,
+}
+
+impl Salvaged {
+    #[track_caller]
+    fn has_state_of(&self, expected: &Saved) -> &Self {
+        let found = served(&Program::new(&etcd_bin("etcd")), &self.out, &[]).unwrap();
+        assert!(found == expected.state, "not revision {}: {}", expected.state.1, self.json);
+        self
+    }
+
+    #[track_caller]
+    fn doubts(&self, kinds: &[&str]) -> &Self {
+        let doubts = self.json["doubts"].as_array().unwrap().iter();
+        let found = Vec::from_iter(doubts.map(|doubt| doubt["kind"].as_str().unwrap()));
+        assert_eq!(found, kinds, "{}", self.json);
+        self
+    }
+
+    #[track_caller]
+    fn calls_backup(&self, relation: &str) {
+        assert_eq!(self.json["backup"]["relation"], relation, "{}", self.json);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_from_before_a_restore_is_not_used() {
+    for flags in [&[], BUMP] {
+        let story = Story::start();
+        story.put("kept", 30);
+        let early = story.backup("early");
+        story.put("discarded", 25);
+        let abandoned = [story.backup("abandoned"), story.compacted_backup("compacted")];
+        let story = story.restore(&early, flags);
+        let unwritten = story.power_cut("unwritten");
+        story.put("new", 20);
+        let only_logged = story.power_cut("only-logged");
+        story.backup("commit");
+        for data in [story.power_cut("committed"), only_logged, unwritten] {
+            for backup in &abandoned {
+                let overlaps = flags.is_empty() && data.state != early.state;
+                let relation = if overlaps { "Diverged" } else { "Unknown" };
+                data.salvage(Some(backup)).has_state_of(&data).doubts(&[]).calls_backup(relation);
+            }
+            data.salvage(Some(&early)).has_state_of(&data).doubts(&[]).calls_backup("Continued");
+        }
+        let only_log = story.power_cut("only-log").without_database();
+        let result = only_log.salvage(Some(&abandoned[0]));
+        result.has_state_of(&abandoned[0]).doubts(&["LogNotReplayed"]).calls_backup("Unknown");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_that_is_ahead_in_the_same_history_is_the_result() {
+    let story = Story::start_restored();
+    story.put("stable", 5);
+    story.put("changing", 5);
+    let lagging = story.power_cut("lagging");
+    story.put("changing", 10);
+    let whole = story.backup("later");
+    for backup in [&whole, &story.compacted_backup("compacted")] {
+        lagging.salvage(Some(backup)).has_state_of(backup).doubts(&[]).calls_backup("Ahead");
+    }
+    let result = lagging.without_database().salvage(Some(&whole));
+    result.has_state_of(&whole).doubts(&[]).calls_backup("Ahead");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn files_from_before_a_restore_are_not_complete_beside_a_backup_from_after_it() {
+    let story = Story::start();
+    story.put("kept", 10);
+    let early = story.backup("early");
+    story.put("discarded", 20);
+    let old = story.power_cut("old");
+    let story = story.restore(&early, &[]);
+    story.put("new", 3);
+    let result = old.salvage(Some(&story.backup("newer")));
+    result.has_state_of(&old).doubts(&["BackupMayBeNewer"]).calls_backup("Newer");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_that_ends_with_a_deletion_is_not_joined_at_a_later_one_of_that_key() {
+    let story = Story::start_restored();
+    story.put("stable", 3);
+    story.put("twice", 1);
+    story.delete("twice/", DeleteOptions::new().with_prefix());
+    let backup = story.compacted_backup("compacted");
+    story.put("between", 3);
+    story.put("twice", 1);
+    story.delete("twice/0", DeleteOptions::new());
+    let data = story.power_cut("cut").without_database();
+    data.salvage(Some(&backup)).has_state_of(&data).doubts(&[]).calls_backup("Continued");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn an_unusable_backup_or_data_directory_leaves_the_other() {
+    let story = Story::start_restored();
+    let backup = story.backup("backup");
+    story.put("new", 3);
+    let empty = story.saved("empty");
+    fs::create_dir(&empty.path).unwrap();
+    empty.salvage(Some(&backup)).has_state_of(&backup).doubts(&["LogNotReplayed"]);
+
+    fs::write(&backup.path, "no backup").unwrap();
+    let data = story.power_cut("cut");
+    let users_file = data.path.with_extension("out.part");
+    fs::write(&users_file, "").unwrap();
+    data.salvage(Some(&backup)).has_state_of(&data).doubts(&[]).calls_backup("Unusable");
+    assert!(users_file.exists());
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_nested_put_under_nospace_is_in_doubt_unless_the_records_decide() {
+    let story = Story::start();
+    story.put("before", 3);
+    story.no_space(AlarmAction::Activate);
+    assert!(!story.nested_put());
+    let result = story.power_cut("undecided").salvage(None);
+    assert_eq!(result.doubts(&["MaybeDenied"]).json["doubts"][0]["keys"][0], "nested");
+
+    story.no_space(AlarmAction::Deactivate);
+    story.put("after", 3);
+    story.backup("commit");
+    let decided = story.power_cut("decided");
+    decided.salvage(None).has_state_of(&decided).doubts(&[]);
+
+    story.no_space(AlarmAction::Activate);
+    assert!(!story.nested_put());
+    story.no_space(AlarmAction::Deactivate);
+    assert!(story.nested_put());
+    story.backup("commit");
+    story.power_cut("repeated").salvage(None).doubts(&["MaybeDenied"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn disarming_an_alarm_that_was_not_raised_hides_no_write() {
+    for story in [Story::start(), Story::start_restored()] {
+        story.put("logged", 3);
+        story.no_space(AlarmAction::Deactivate);
+        let data = story.power_cut("cut");
+        data.salvage(None).has_state_of(&data).doubts(&[]);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn one_of_several_members_is_told_that_the_others_may_have_more() {
+    for size in [1, 3] {
+        let mut cluster = Cluster::start(size, &[]);
+        let member = &mut cluster.members[0];
+        member.put_all(["key".to_owned()], 10);
+        member.stop();
+        let data: &Path = &member.root.join("data");
+        let (_, json) = command(data, &member.root.join("json.db"), &[]);
+        assert_eq!(json["otherVoters"], size - 1, "{json}");
+        let out = member.root.join("text.db");
+        let output = operator().args(["snapshot", "salvage"]).args([data, &out]).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output));
+        assert_eq!(text(&output).contains("others may have later writes"), size > 1);
+    }
+}
