@@ -24,7 +24,7 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
+.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts disasters small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs dist dist-tag publish advisories build build-release packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -111,6 +111,9 @@ power-cuts: packages ## Cuts the power of all nodes in each operation, and drops
 salvage-cuts: build ## Salvages seeded power cuts on three versions of etcd, beside etcdutl and bbolt; CUTS=200, TEST_SEED=
 	@BBOLT=$$(tests/tools.sh bbolt)/bbolt ETCD_BIN=$$(tests/tools.sh etcd) \
 		cargo test --locked --workspace --test integration salvage::cuts::of_ -- --ignored --nocapture
+
+disasters: packages ## Plays seeded sequences of disasters on real etcds, and judges each way back; SEEDS=500, TEST_SEED=
+	@ETCD_BIN=$$(tests/tools.sh etcd) cargo test --locked --workspace --test disasters many_seeds -- --ignored --nocapture
 
 small-disk: packages ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
 	@tests/suites.sh small-disk

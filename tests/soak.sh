@@ -122,7 +122,7 @@ run_shard() {
     sed -i '/^checks /d' "$scratch/shard"
     part "$1" bed '::e2e bed::(faults|lanes|power_cut)::' outside_lanes
     part "$1" scenarios '::e2e ' in_lanes
-    part "$1" integration '::integration |real_etcd' on_loopback
+    part "$1" integration '::(integration|disasters) |real_etcd' on_loopback
     part "$1" simulated '::(model|simulation) ' suite --profile simulation
     part "$1" unit . suite
     discard_if_changed
@@ -142,7 +142,7 @@ run() {
 }
 
 [ -z "${SHARD:-}" ] || printf '%s\n' "${shards[@]}" | grep -Fx -- "$SHARD" > /dev/null || die "SHARD=$SHARD: the shards are ${shards[*]}"
-overrides=$(env | sed -nE '/^(KUBERNETES_VERSION|WORLD_CASES|KEEPER_FREEZE_SECONDS|RELAY_FAULTS)=./p' | sort)
+overrides=$(env | sed -nE '/^(KUBERNETES_VERSION|WORLD_CASES|KEEPER_FREEZE_SECONDS|RELAY_FAULTS|SEEDS)=./p' | sort)
 tested=$(revision)
 directory=$BED_CACHE/soak/$tested
 tool nextest

@@ -20,7 +20,7 @@ slow='test(/^(inputs::(commands|objects)|install::(uninstall|upgrade)|witness::l
     | test(/^keeper::(corruption|etcd_versions|recovery::(fencing|power_loss))::|a_full_database|more_than_a_thousand|a_slow_link|inspect_picks/)
     | test(/^install::.*(helm_upgrades|an_existing_ca|waiting_reports|every_common_format)|^history::faults::old_segments/)
     | test(/^keeper::storage::a_real_database|^relay::clients::a_relay_takes_more/)'
-integration="(binary(integration) | test(/real_etcd/)) - ($variants) - ($slow)"
+integration="(binary(integration) | test(/real_etcd|^known_disasters/)) - ($variants) - ($slow)"
 scenarios='binary(e2e) & test(/^journey::|^kubeadm::.*one_node_is_checked/)'
 # The tests that read stored formats, relay or diagnose through the binary, which OPERATOR can replace.
 of_the_binary='test(/^(backup::released|golden::output|history::(commands|page_sizes)|recover::inspect|salvage::commands)::/)

@@ -1,0 +1,70 @@
+//! Sequences in which release 0.4.0 returns wrong data, or loses writes without consent.
+
+use crate::run::Case;
+use crate::sequence::BackupDamage::MissingSnapshot;
+use crate::sequence::Encryption::{Encrypted, Plain};
+use crate::sequence::Event::{
+    BackupDamage, MemberDamage, MemberLags, NoSpace, PowerCut, RecorderLeaves, RecorderRestarts,
+    Restore, Writes,
+};
+use crate::sequence::MemberDamage::{ErasedPage, MissingDatabase};
+use crate::sequence::Restore::{ByHand, Ours};
+use crate::sequence::{Recovery, Sequence};
+
+pub fn cases() -> Vec<Case> {
+    let one = || Sequence { seed: 1, members: 1, encryption: Plain, events: vec![], ending: None };
+    let three = || Sequence { members: 3, ..one() };
+    let sequences = [
+        (
+            "a-recorder-returns-to-another-history",
+            Sequence {
+                encryption: Encrypted,
+                events: vec![RecorderLeaves, Restore(ByHand), Writes, Writes, RecorderRestarts],
+                ..one()
+            },
+        ),
+        (
+            "the-backup-is-from-before-a-restore",
+            Sequence {
+                events: vec![
+                    Writes,
+                    RecorderLeaves,
+                    Restore(ByHand),
+                    PowerCut,
+                    MemberDamage(0, MissingDatabase),
+                ],
+                ..one()
+            },
+        ),
+        (
+            "the-only-snapshot-since-a-restore-is-missing",
+            Sequence { events: vec![Restore(Ours), BackupDamage(MissingSnapshot)], ..one() },
+        ),
+        (
+            "one-of-equal-logs-has-a-damaged-database",
+            Sequence {
+                events: vec![PowerCut, MemberDamage(0, ErasedPage)],
+                ending: Some(Recovery::FromSurvivor),
+                ..three()
+            },
+        ),
+        (
+            "a-damaged-member-lags",
+            Sequence {
+                events: vec![MemberLags, MemberDamage(0, ErasedPage)],
+                ending: Some(Recovery::Bare),
+                ..three()
+            },
+        ),
+        (
+            "a-nested-put-was-rejected",
+            Sequence { events: vec![NoSpace, MemberDamage(0, MissingDatabase)], ..one() },
+        ),
+    ];
+    let case = |(name, sequence): (&str, Sequence)| Case {
+        name: name.into(),
+        rerun: "make test FILTER=known_disasters".into(),
+        sequence,
+    };
+    sequences.map(case).into()
+}

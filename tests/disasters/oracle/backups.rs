@@ -1,0 +1,238 @@
+//! Judges `snapshot list`, `verify`, `get` and `restore`.
+
+use std::ops::RangeInclusive;
+use std::path::Path;
+
+use super::Oracle;
+use crate::bbolt::Database;
+use crate::binaries::etcd_bin;
+use crate::journal::Violation;
+use crate::random::Random;
+use crate::sandbox::{Answer, text};
+use crate::truth::StateId;
+use crate::world::backup::{Backup, Contents};
+
+/// The commands that return a backup's data.
+#[derive(Clone, Copy)]
+enum Reader {
+    Get,
+    /// Its result is read through a real etcd.
+    Restore,
+}
+
+enum Outcome {
+    State(StateId),
+    /// The data never existed, which is in the journal already.
+    Invented,
+    Refused(Answer),
+}
+
+/// `FROM to UNTIL (revisions FIRST to LAST)` in a command's output.
+struct Window {
+    from: String,
+    until: String,
+    revisions: RangeInclusive<i64>,
+}
+
+impl Oracle<'_> {
+    pub(super) fn examine_backups(&self, random: &mut Random) {
+        let recorded = self.world.continuous.contents(self.truth);
+        self.journal.command("snapshot save", String::new());
+        if let Some(lost) = self.world.recorded.difference(&recorded.restorable).last() {
+            let why = format!("the recorder has removed {}", self.truth.describe(*lost));
+            self.journal.violation(Violation::LostWrite, &why);
+        }
+        for backup in self.world.backups() {
+            let contents = backup.contents(self.truth);
+            self.verify(backup, &contents);
+            self.list(backup, &contents);
+            self.read_latest(Reader::Get, backup, &contents);
+            for revision in self.sample_revisions(&contents, random) {
+                self.read_revision(backup, &contents, revision);
+            }
+        }
+        self.read_latest(Reader::Restore, &self.world.continuous, &recorded);
+        if random.one_in(4) {
+            self.verify_unsound_snapshot(random);
+        }
+    }
+
+    /// Some revisions that the backup has, and some of the newest history that it may lack.
+    fn sample_revisions(&self, contents: &Contents, random: &mut Random) -> Vec<i64> {
+        let mut states = Vec::<StateId>::new();
+        for _ in 0..contents.apparent.len().min(2) {
+            states.extend(random.pick(&contents.apparent));
+            states.extend(random.pick(self.truth.ancestry(self.truth.newest())));
+        }
+        states.into_iter().map(|state| self.truth.revision(state)).collect()
+    }
+
+    /// The other checks show that each restorable state can be had.
+    fn verify(&self, backup: &Backup, contents: &Contents) {
+        let answer = self.world.ask("snapshot verify", &[text(&backup.dir)]);
+        let latest = contents.latest.filter(|latest| contents.restorable.contains(latest));
+        if answer.is_success() {
+            let restores = latest.is_some() && contents.restorable == contents.apparent;
+            let why = "no intact files lead to the latest state, or to one that is listed";
+            self.journal.require(restores, Violation::VerifiedButNotRestored, why);
+        } else if backup.is_intact() {
+            self.forbid_refusal(latest, Violation::NeedlessRefusal);
+        }
+    }
+
+    /// A database that was damaged before it was saved has a correct digest.
+    fn verify_unsound_snapshot(&self, random: &mut Random) {
+        let mut database = Database::read(&random.pick(&self.world.saved).unwrap().file);
+        if random.one_in(2) {
+            database.break_free_list();
+            self.journal.count("snapshot with a bad free list");
+        } else {
+            database.erase_page(random.pick(database.used_pages()).unwrap());
+        }
+        let file = self.world.sandbox.new_path("unsound.db");
+        database.write_as_snapshot(&file);
+        if self.world.ask("snapshot verify", &[text(&file)]).is_success()
+            && let Outcome::Refused(_) = self.read(Reader::Restore, &file, None)
+        {
+            self.journal.violation(Violation::VerifiedButNotRestored, "`verify` has passed it");
+        }
+    }
+
+    fn list(&self, backup: &Backup, contents: &Contents) {
+        let answer = self.world.ask("snapshot list", &[text(&backup.dir), "--output=json"]);
+        if !answer.is_success() {
+            return self.forbid_refusal(contents.best(self.truth), Violation::NeedlessRefusal);
+        }
+        for row in answer.json().as_array().unwrap() {
+            let file = Path::new(row["file"].as_str().unwrap());
+            if !backup.flipped.contains(file) {
+                // The revision in a manifest is a lower bound.
+                let listed = row["manifest"]["revision"].as_i64().unwrap();
+                self.require_listed(file, None, &(listed..=i64::MAX));
+            }
+        }
+        let lines = answer.stderr.lines().filter(|line| line.starts_with("restorable: "));
+        for window in lines.flat_map(windows).filter(|_| backup.flipped.is_empty()) {
+            self.journal.count("listed window");
+            let (first, last) = window.revisions.clone().into_inner();
+            let mut moments = Vec::from([first, (first + last) / 2, last].map(|at| at.to_string()));
+            moments.dedup();
+            // A window may be too short to hold a whole second.
+            moments.extend((window.from != window.until).then_some(window.until));
+            for moment in moments {
+                self.require_listed(&backup.dir, Some(&moment), &window.revisions);
+            }
+        }
+    }
+
+    fn require_listed(&self, source: &Path, to: Option<&str>, listed: &RangeInclusive<i64>) {
+        let is_had = match self.read(Reader::Get, source, to) {
+            Outcome::State(state) => listed.contains(&self.truth.revision(state)),
+            Outcome::Invented => return,
+            Outcome::Refused(_) => false,
+        };
+        let why = format!("`list` shows the revisions {listed:?}");
+        self.journal.require(is_had, Violation::ListedButNotRestored, &why);
+    }
+
+    fn read_latest(&self, reader: Reader, backup: &Backup, contents: &Contents) {
+        let best = contents.best(self.truth);
+        match self.read(reader, &backup.dir, None) {
+            Outcome::State(state) => self.require_between(state, best, contents.latest.unwrap()),
+            Outcome::Invented => {}
+            Outcome::Refused(answer) => {
+                let latest = best.filter(|_| best == contents.latest);
+                self.forbid_refusal(latest, Violation::NeedlessRefusal);
+                self.take_named_step(reader, backup, contents, &answer);
+            }
+        }
+    }
+
+    /// A revision that several histories have means the newest of them.
+    fn read_revision(&self, backup: &Backup, contents: &Contents, revision: i64) {
+        let has_revision = |state: &StateId| self.truth.revision(*state) == revision;
+        let candidates = Vec::from_iter(contents.apparent.iter().copied().filter(has_revision));
+        let is_current = |state: &StateId| self.truth.includes(contents.latest.unwrap(), *state);
+        let current = candidates.iter().copied().find(is_current);
+        match self.read(Reader::Get, &backup.dir, Some(&revision.to_string())) {
+            Outcome::State(state) => self.require_between(state, None, current.unwrap_or(state)),
+            Outcome::Invented => {}
+            Outcome::Refused(answer) => {
+                let meant = current.or(candidates.last().copied());
+                let restorable = meant.filter(|state| contents.restorable.contains(state));
+                self.forbid_refusal(restorable, Violation::NeedlessRefusal);
+                self.take_named_step(Reader::Get, backup, contents, &answer);
+            }
+        }
+    }
+
+    /// Asks for the moment that a refusal names. That may meet other damage, and name another.
+    fn take_named_step(
+        &self,
+        reader: Reader,
+        backup: &Backup,
+        contents: &Contents,
+        refusal: &Answer,
+    ) {
+        let mut step = named_moment(refusal);
+        for _ in 0..=backup.flipped.len() {
+            let Some(moment) = step else { break };
+            self.journal.count("step --to");
+            match self.read(reader, &backup.dir, Some(&moment)) {
+                Outcome::Refused(answer) => step = named_moment(&answer),
+                Outcome::State(_) | Outcome::Invented => return,
+            }
+        }
+        self.forbid_refusal(contents.restorable.last().copied(), Violation::NoWorkingStep);
+    }
+
+    fn read(&self, reader: Reader, source: &Path, to: Option<&str>) -> Outcome {
+        let spare = &self.world.spare;
+        let membership = spare.membership_flags(std::slice::from_ref(spare), 0);
+        let file = self.world.sandbox.new_path("got.db");
+        let mut args = vec![text(source).to_owned()];
+        args.extend(to.map(|moment| format!("--to={moment}")));
+        let answer = match reader {
+            Reader::Get => {
+                args.push(text(&file).into());
+                self.world.ask("snapshot get", &args)
+            }
+            Reader::Restore => {
+                args.push(text(&spare.data_dir()).into());
+                args.extend([format!("--etcdutl={}", text(&etcd_bin("etcdutl"))), "--".into()]);
+                args.extend(membership.clone());
+                self.world.ask("snapshot restore", &args)
+            }
+        };
+        if !answer.is_success() {
+            return Outcome::Refused(answer);
+        }
+        let found = match reader {
+            Reader::Get => Database::read(&file).keyspace(),
+            Reader::Restore => {
+                let served = spare.start_etcd(self.world.sandbox, membership).client.keyspace();
+                std::fs::remove_dir_all(spare.data_dir()).unwrap();
+                served
+            }
+        };
+        let mut names = [to, answer.word_after("the snapshot has revision ")].into_iter().flatten();
+        let named = names.find_map(|name| name.parse().ok());
+        self.identify(&found, named).map_or(Outcome::Invented, Outcome::State)
+    }
+}
+
+/// The value of `--to` that a refusal proposes, or else the end of a window that it names.
+pub fn named_moment(refusal: &Answer) -> Option<String> {
+    let proposed = refusal.word_after("--to ").filter(|word| word.starts_with(char::is_numeric));
+    let window_end = || Some(windows(&refusal.stderr).first()?.revisions.end().to_string());
+    proposed.map(String::from).or_else(window_end)
+}
+
+fn windows(output: &str) -> Vec<Window> {
+    let parse = |words: &[&str]| {
+        let [from, "to", until, "(revisions", first, "to", last] = *words else { return None };
+        let revisions = first.parse().ok()?..=last.split(')').next()?.parse().ok()?;
+        Some(Window { from: from.into(), until: until.into(), revisions })
+    };
+    Vec::from_iter(output.split_whitespace()).windows(7).filter_map(parse).collect()
+}

@@ -1,0 +1,76 @@
+//! Asks the commands after a sequence, and judges their answers against the truth.
+//!
+//! 1. What comes back with exit code 0 is exactly a state that existed, at the revision that is
+//!    named. Unless the user named an earlier one, it is of the newest history.
+//! 2. No acknowledged write that a given source has is lost, and none that may exist elsewhere is
+//!    given up without consent.
+//! 3. What `verify` passes restores, and what `list` shows can be had.
+//! 4. A refusal names a step that works. No command refuses what a given source could answer.
+//!
+//! A command is not blamed for what none of its inputs shows:
+//!
+//! - To a command that gets only a backup, the newest history is the newest of which a manifest or
+//!   a segment is left.
+//! - `list` reads no content, so only `verify` must find a flipped bit.
+//! - A result that is declared partial is not compared with the truth. It is a refusal, unless the
+//!   user accepts it.
+
+mod backups;
+mod recover;
+mod request;
+mod salvage;
+mod sources;
+
+use crate::journal::{Journal, Violation};
+use crate::random::Random;
+use crate::sequence::Sequence;
+use crate::truth::{Keyspace, StateId, Truth};
+use crate::world::World;
+
+struct Oracle<'a> {
+    world: &'a World<'a>,
+    truth: &'a Truth,
+    journal: &'a Journal,
+}
+
+pub fn examine(world: &World<'_>, sequence: &Sequence) {
+    let oracle = Oracle { world, truth: &world.truth, journal: world.journal };
+    let mut random = Random::new(!sequence.seed);
+    oracle.examine_backups(&mut random.split());
+    oracle.examine_salvages(&mut random.split());
+    // This comes last, because a recovery replaces a member's data.
+    oracle.examine_recoveries(sequence.ending, &mut random);
+}
+
+impl Oracle<'_> {
+    /// The state that a command has returned, if it ever existed and has the named revision.
+    fn identify(&self, found: &Keyspace, named: Option<i64>) -> Option<StateId> {
+        let why =
+            format!("the result has {} keys at revision {}", found.keys.len(), found.revision);
+        let is_as_named = named.is_none_or(|revision| revision == found.revision);
+        self.journal.require(is_as_named, Violation::WrongRevision, &why);
+        let state = self.truth.find(found);
+        self.journal.require(state.is_some(), Violation::NeverExisted, &why);
+        state
+    }
+
+    /// Requires a result to be on the way to `newest`, and to have all writes of `at_least`.
+    fn require_between(&self, result: StateId, at_least: Option<StateId>, newest: StateId) {
+        let describe = |state| self.truth.describe(state);
+        if !self.truth.includes(newest, result) {
+            let why = format!("{} does not lead to {}", describe(result), describe(newest));
+            self.journal.violation(Violation::AbandonedHistory, &why);
+        } else if let Some(had) = at_least.filter(|had| !self.truth.includes(result, *had)) {
+            let why = format!("it is {}, but a source has {}", describe(result), describe(had));
+            self.journal.violation(Violation::LostWrite, &why);
+        }
+    }
+
+    /// Notes that the last command should not have refused, if a source has this state.
+    fn forbid_refusal(&self, available: Option<StateId>, violation: Violation) {
+        if let Some(state) = available {
+            let why = format!("a source has {}", self.truth.describe(state));
+            self.journal.violation(violation, &why);
+        }
+    }
+}

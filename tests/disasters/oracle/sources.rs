@@ -1,0 +1,52 @@
+//! What a member's files and the backups certainly have, according to what the test did to them.
+
+use super::Oracle;
+use crate::bbolt::Database;
+use crate::random::Random;
+use crate::truth::StateId;
+use crate::world::backup::Backup;
+use crate::world::node::Node;
+
+impl Oracle<'_> {
+    /// A member that lags or is damaged, or else any.
+    pub(super) fn afflicted_member(&self, random: &mut Random) -> usize {
+        let all = 0..self.world.members.len();
+        let afflicted = all.clone().filter(|index| self.world.members[*index].data.is_off);
+        random.pick(afflicted).or(random.pick(all)).unwrap()
+    }
+
+    /// The member's last state, if a salvage can rebuild it beyond doubt.
+    ///
+    /// That takes the whole log and a state to replay it on: the database, the empty state of a
+    /// cluster that was never restored, or a backup that shares a write with the log.
+    pub(super) fn salvageable(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
+        let has_start = node.data.is_database_intact
+            || self.truth.last_restored().is_none()
+            || self.current_states(backups).any(|state| self.shares_a_put(node, state));
+        let is_certain = node.data.is_log_intact && has_start && !self.world.has_ambiguous_request;
+        is_certain.then_some(node.data.reached)
+    }
+
+    /// The newest state of the newest history that these sources hold as a whole.
+    pub(super) fn newest_held(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
+        let in_database = node.data.is_database_intact.then(|| {
+            let keyspace = Database::read(&node.database()).keyspace();
+            self.truth.find(&keyspace).expect("an intact database holds a state")
+        });
+        self.current_states(backups).chain(in_database).chain(self.salvageable(node, backups)).max()
+    }
+
+    /// The last restorable state of each backup that has reached the newest history.
+    pub(super) fn current_states(&self, backups: &[&Backup]) -> impl Iterator<Item = StateId> {
+        let newest = self.truth[self.truth.newest()].history;
+        let best = backups.iter().filter_map(|backup| backup.contents(self.truth).best(self.truth));
+        best.filter(move |state| self.truth[*state].history == newest)
+    }
+
+    /// Whether a state has a value that is also in the member's log.
+    fn shares_a_put(&self, node: &Node, state: StateId) -> bool {
+        let restored = self.truth.last_restored().map_or(0, |start| self.truth.revision(start));
+        let logged = restored + 1..=self.truth.revision(node.data.reached);
+        self.truth[state].keyspace.keys.values().any(|record| logged.contains(&record.modified))
+    }
+}

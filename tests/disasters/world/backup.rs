@@ -1,0 +1,181 @@
+//! A directory of backups, and the true states that its files hold.
+//!
+//! A file's name or manifest gives its revisions and its time. The test knows which history etcd
+//! served at that time, so it needs none of the operator's rules for what belongs together.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use jiff::Timestamp;
+
+use crate::random::Random;
+use crate::sandbox::{entries, text};
+use crate::sequence::BackupDamage;
+use crate::truth::{StateId, Truth};
+
+pub struct Backup {
+    pub dir: PathBuf,
+    /// The files in which the test has flipped a bit.
+    pub flipped: BTreeSet<PathBuf>,
+    pub has_lost_files: bool,
+}
+
+/// The states in a directory.
+pub struct Contents {
+    /// Intact files lead to these.
+    pub restorable: BTreeSet<StateId>,
+    /// These would be restorable if no bit were flipped.
+    pub apparent: BTreeSet<StateId>,
+    /// The newest state that any file shows, even if nothing leads to it.
+    pub latest: Option<StateId>,
+}
+
+struct Snapshot {
+    file: PathBuf,
+    manifest: PathBuf,
+    time: Timestamp,
+    state: StateId,
+}
+
+struct Segment {
+    file: PathBuf,
+    /// The recorder gives the same tag to the segments that it has found to be one series.
+    tag: String,
+    time: Timestamp,
+    /// The state that it follows, and then those that it holds.
+    states: Vec<StateId>,
+}
+
+impl Backup {
+    pub fn new(dir: PathBuf) -> Self {
+        Self { dir, flipped: BTreeSet::new(), has_lost_files: false }
+    }
+
+    pub fn is_intact(&self) -> bool {
+        self.flipped.is_empty() && !self.has_lost_files
+    }
+
+    pub fn contents(&self, truth: &Truth) -> Contents {
+        let snapshots = self.snapshots(truth);
+        let segments = self.segments(truth);
+        let reachable = |unusable: &BTreeSet<PathBuf>| {
+            let usable = snapshots.iter().filter(|snapshot| !unusable.contains(&snapshot.file));
+            usable.flat_map(|snapshot| snapshot.leads_to(&segments, unusable, truth)).collect()
+        };
+        let recorded = segments.iter().flat_map(|segment| &segment.states).copied();
+        Contents {
+            restorable: reachable(&self.flipped),
+            apparent: reachable(&BTreeSet::new()),
+            latest: snapshots.iter().map(|snapshot| snapshot.state).chain(recorded).max(),
+        }
+    }
+
+    /// Returns the damaged file, unless there is none of that kind.
+    pub fn damage(
+        &mut self,
+        damage: BackupDamage,
+        truth: &Truth,
+        random: &mut Random,
+    ) -> Option<PathBuf> {
+        let snapshot = self.snapshots(truth).into_iter().max_by_key(|snapshot| snapshot.time);
+        let segments = self.segments(truth).into_iter();
+        let segment = random.pick(segments.filter(|segment| segment.states.len() > 1));
+        Some(match damage {
+            BackupDamage::MissingSnapshot => {
+                let snapshot = snapshot?;
+                self.remove(snapshot.manifest);
+                self.remove(snapshot.file)
+            }
+            BackupDamage::MissingManifest => self.remove(snapshot?.manifest),
+            BackupDamage::FlippedSnapshot => self.flip(snapshot?.file),
+            BackupDamage::MissingSegment => self.remove(segment?.file),
+            BackupDamage::FlippedSegment => self.flip(segment?.file),
+        })
+    }
+
+    fn remove(&mut self, file: PathBuf) -> PathBuf {
+        fs::remove_file(&file).unwrap();
+        self.has_lost_files = true;
+        file
+    }
+
+    fn flip(&mut self, file: PathBuf) -> PathBuf {
+        if self.flipped.insert(file.clone()) {
+            let mut bytes = fs::read(&file).unwrap();
+            let offset = bytes.len() * 3 / 4;
+            bytes[offset] ^= 1;
+            fs::write(&file, bytes).unwrap();
+        }
+        file
+    }
+
+    fn snapshots(&self, truth: &Truth) -> Vec<Snapshot> {
+        let manifests = entries(&self.dir).into_iter().filter(|file| text(file).ends_with(".json"));
+        manifests.filter_map(|manifest| Snapshot::read(manifest, truth)).collect()
+    }
+
+    /// In the order of their tags, and then of their revisions.
+    fn segments(&self, truth: &Truth) -> Vec<Segment> {
+        let files = entries(&self.dir.join("history"));
+        files.iter().filter_map(|file| Segment::parse(file, truth)).collect()
+    }
+}
+
+impl Contents {
+    /// The last restorable state on the way to the latest one.
+    pub fn best(&self, truth: &Truth) -> Option<StateId> {
+        truth.ancestry(self.latest?).find(|state| self.restorable.contains(state))
+    }
+}
+
+impl Snapshot {
+    fn read(manifest: PathBuf, truth: &Truth) -> Option<Self> {
+        let json: serde_json::Value = serde_json::from_slice(&fs::read(&manifest).ok()?).ok()?;
+        let file = manifest.with_file_name(json["object"].as_str()?);
+        // A recorder may finish a snapshot after its etcd is gone. Its ID has the time of the start.
+        let time = match json["id"].as_str()?.strip_prefix("auto-") {
+            Some(millis) => Timestamp::from_millisecond(millis.parse().unwrap()).unwrap(),
+            None => file.metadata().ok()?.modified().unwrap().try_into().unwrap(),
+        };
+        let state = truth.state_at(truth.history_at(time), json["revision"].as_i64()?)?;
+        Some(Self { file, manifest, time, state })
+    }
+
+    /// Its own state, and all that follow without a gap in the series in which it was taken.
+    fn leads_to(
+        &self,
+        segments: &[Segment],
+        unusable: &BTreeSet<PathBuf>,
+        truth: &Truth,
+    ) -> Vec<StateId> {
+        let tag = segments
+            .iter()
+            .filter(|segment| truth.history_at(segment.time) == truth.history_at(self.time))
+            .filter(|segment| segment.states.contains(&self.state))
+            .min_by_key(|segment| segment.time.duration_since(self.time).abs())
+            .map(|segment| &segment.tag);
+        let series = segments.iter().filter(|segment| Some(&segment.tag) == tag);
+        let mut reached = vec![self.state];
+        for segment in series.filter(|segment| !unusable.contains(&segment.file)) {
+            let last = *reached.last().unwrap();
+            reached.extend(segment.states.iter().skip_while(|state| **state != last));
+        }
+        reached
+    }
+}
+
+impl Segment {
+    /// The name is `TAG-AFTER-LAST-FROM-UNTIL.log.zst`, with `.age` if it is encrypted.
+    fn parse(file: &Path, truth: &Truth) -> Option<Self> {
+        let name = file.file_name()?.to_str()?.trim_end_matches(".age").strip_suffix(".log.zst")?;
+        let [tag, after, last, _from, until] = Vec::from_iter(name.split('-'))[..] else {
+            panic!("{name} is not the name of a segment");
+        };
+        let time = Timestamp::from_millisecond(until.parse().unwrap()).unwrap();
+        let revisions = after.parse().unwrap()..=last.parse().unwrap();
+        let history = truth.history_at(time);
+        let states = revisions.filter_map(|revision| truth.state_at(history, revision)).collect();
+        Some(Self { file: file.into(), tag: tag.into(), time, states })
+    }
+}

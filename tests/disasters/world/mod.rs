@@ -1,0 +1,261 @@
+//! A cluster of real etcds with its backups, to which the events happen.
+//!
+//! After each batch of requests, every new revision is read from etcd into the [`Truth`].
+
+pub mod backup;
+mod client;
+pub mod commands;
+pub mod node;
+mod recorder;
+mod restore;
+mod workload;
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::PathBuf;
+
+use etcd_client::CompactionOptions;
+
+use self::backup::Backup;
+use self::client::{Client, tolerate};
+use self::node::{Data, Node, PORTS_PER_NODE};
+use self::recorder::Recorder;
+use self::workload::Workload;
+use crate::bbolt::Database;
+use crate::journal::Journal;
+use crate::pki::Ca;
+use crate::random::Random;
+use crate::sandbox::Sandbox;
+use crate::sequence::{Encryption, Event, Sequence};
+use crate::truth::{StateId, Truth};
+
+/// The index of the node that is no member.
+const SPARE: u8 = 3;
+pub const PORTS: u16 = (SPARE as u16 + 1) * PORTS_PER_NODE;
+
+pub struct World<'a> {
+    pub journal: &'a Journal,
+    pub sandbox: &'a Sandbox,
+    pub truth: Truth,
+    pub members: Vec<Node>,
+    /// The nodes that a recovery has left behind, with the data of an earlier history.
+    pub former_members: Vec<Node>,
+    /// A node on which restored data is started.
+    pub spare: Node,
+    pub continuous: Backup,
+    pub nightly: Backup,
+    /// What the continuous backup once had, without what the test has destroyed.
+    pub recorded: BTreeSet<StateId>,
+    /// The snapshots that the test has taken from etcd itself.
+    pub saved: Vec<Saved>,
+    /// Whether the members' logs have a nested put under NOSPACE, which only some versions of etcd
+    /// reject. A salvage may be in doubt about that.
+    pub has_ambiguous_request: bool,
+    encryption: Encryption,
+    recorder: Recorder,
+    lineage: u64,
+    cluster_id: u64,
+    workload: Workload,
+    random: Random,
+}
+
+pub struct Saved {
+    pub file: PathBuf,
+    pub state: StateId,
+}
+
+impl<'a> World<'a> {
+    /// Plays a sequence, and leaves all nodes powered off.
+    pub fn after(
+        sequence: &Sequence,
+        journal: &'a Journal,
+        sandbox: &'a Sandbox,
+        first_port: u16,
+    ) -> Self {
+        let mut world = Self::new(sequence, journal, sandbox, first_port);
+        world.start_members();
+        world.register_members();
+        world.write_and_save();
+        world.restart_recorder();
+        world.write_and_save();
+        for event in &sequence.events {
+            journal.event(format!("{event:?} at {}", world.truth.describe(world.truth.newest())));
+            if world.play(*event) {
+                journal.count(event.kind());
+            }
+        }
+        world.wait_for_recorder();
+        world.cut_power();
+        journal.event(format!("The end at {}", world.truth.describe(world.truth.newest())));
+        world
+    }
+
+    /// The directories of backups. Each node has all of them.
+    pub fn backups(&self) -> Vec<&Backup> {
+        [&self.continuous, &self.nightly].into_iter().filter(|backup| backup.dir.exists()).collect()
+    }
+
+    fn new(
+        sequence: &Sequence,
+        journal: &'a Journal,
+        sandbox: &'a Sandbox,
+        first_port: u16,
+    ) -> Self {
+        let ca = Ca::new();
+        let truth = Truth::new();
+        let backups = sandbox.dir.join("backups");
+        let node = |index| {
+            let node = Node::new(sandbox, &ca, index, first_port, Data::intact(truth.newest()));
+            std::os::unix::fs::symlink(&backups, node.paths.backups()).unwrap();
+            node
+        };
+        let mut random = Random::new(sequence.seed);
+        Self {
+            journal,
+            sandbox,
+            members: (0..SPARE).take(sequence.members).map(node).collect(),
+            former_members: Vec::new(),
+            spare: node(SPARE),
+            truth,
+            continuous: Backup::new(backups.join("default")),
+            nightly: Backup::new(backups.join("nightly")),
+            recorded: BTreeSet::new(),
+            saved: Vec::new(),
+            has_ambiguous_request: false,
+            encryption: sequence.encryption,
+            recorder: Recorder::Away,
+            lineage: 1,
+            cluster_id: 0,
+            workload: Workload::new(random.split()),
+            random,
+        }
+    }
+
+    /// Returns false if the event has found nothing to damage.
+    fn play(&mut self, event: Event) -> bool {
+        if event.needs_quorum() {
+            self.start_members();
+            self.resume_recorder();
+        }
+        match event {
+            Event::Writes => self.write_and_save(),
+            Event::Compaction => self.compact(),
+            Event::NightlyBackup => {
+                self.take_nightly_backup();
+                self.write_and_save();
+            }
+            Event::Restore(method) => self.restore(method),
+            Event::RecorderLeaves => {
+                self.dismiss_recorder();
+                self.write_and_save();
+            }
+            Event::RecorderRestarts => {
+                self.restart_recorder();
+                self.write_and_save();
+            }
+            Event::MemberLags => {
+                self.stop_member(0);
+                self.write_and_save();
+            }
+            Event::NoSpace => {
+                self.workload.write_without_space(client(&self.members));
+                self.has_ambiguous_request = true;
+                self.read_new_states();
+            }
+            Event::PowerCut => {
+                // etcd commits its database only every 100 ms, so that lacks the last writes.
+                self.write();
+                self.cut_power();
+            }
+            Event::MemberDamage(member, damage) => {
+                self.stop_member(member);
+                return self.members[member].damage(damage, &mut self.random.split());
+            }
+            Event::BackupDamage(damage) => return self.damage_backup(damage),
+        }
+        true
+    }
+
+    fn is_serving(&self) -> bool {
+        self.members.iter().filter(|node| node.etcd.is_some()).count() > self.members.len() / 2
+    }
+
+    fn start_members(&mut self) {
+        for index in 0..self.members.len() {
+            let flags = self.members[index].membership_flags(&self.members, self.lineage);
+            let node = &mut self.members[index];
+            if node.etcd.is_none() && !node.data.is_off {
+                node.etcd = Some(node.start_etcd(self.sandbox, flags));
+            }
+        }
+        self.read_new_states();
+        self.members.iter().filter(|node| node.etcd.is_some()).for_each(Node::trim_log);
+    }
+
+    /// Tells the nodes of a cluster that is new or restored.
+    fn register_members(&mut self) {
+        self.cluster_id = client(&self.members).header().cluster_id();
+        for node in &self.members {
+            node.write_order_and_state(&self.members, self.lineage);
+        }
+    }
+
+    fn stop_member(&mut self, index: usize) {
+        self.members[index].etcd = None;
+        self.members[index].data.is_off = true;
+        if self.is_serving() {
+            // This waits for a leader.
+            self.read_new_states();
+        }
+    }
+
+    fn kill_members(&mut self) {
+        self.members.iter_mut().for_each(|node| node.etcd = None);
+    }
+
+    fn cut_power(&mut self) {
+        self.interrupt_recorder();
+        self.kill_members();
+    }
+
+    fn write(&mut self) {
+        self.workload.write(client(&self.members), self.random.within(2..=24));
+        self.read_new_states();
+    }
+
+    fn write_and_save(&mut self) {
+        self.write();
+        let file = self.sandbox.new_path("saved.db");
+        fs::write(&file, client(&self.members).snapshot()).unwrap();
+        let state = self.truth.find(&Database::read(&file).keyspace());
+        self.saved.push(Saved { file, state: state.expect("the test's reader agrees with etcd") });
+    }
+
+    fn compact(&mut self) {
+        let kept = if self.random.one_in(2) { 0 } else { self.random.within(1..=10) };
+        let revision = (self.truth.revision(self.truth.newest()) - kept as i64).max(1);
+        client(&self.members).call(async |mut etcd| {
+            let options = CompactionOptions::new().with_physical();
+            tolerate("compacted", etcd.compact(revision, Some(options)).await)
+        });
+        self.read_new_states();
+    }
+
+    /// Adds the new revisions to the truth, and waits until each running member has them.
+    fn read_new_states(&mut self) {
+        for node in &mut self.members {
+            let Some(etcd) = &node.etcd else { continue };
+            let known = self.truth.revision(self.truth.newest());
+            // The revisions that a bump has skipped are compacted, so this reads backwards.
+            let revisions = (known + 1..=etcd.client.header().revision()).rev();
+            let new = Vec::from_iter(revisions.map_while(|at| etcd.client.keyspace_at(at)));
+            new.into_iter().rev().for_each(|keyspace| self.truth.append(keyspace));
+            node.data.reached = self.truth.newest();
+        }
+    }
+}
+
+/// The client of a running member.
+fn client(members: &[Node]) -> &Client {
+    &members.iter().find_map(|node| node.etcd.as_ref()).unwrap().client
+}

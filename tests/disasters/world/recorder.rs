@@ -1,0 +1,106 @@
+//! The events of the backups, which `snapshot save` writes with and without `--continuous`.
+
+use std::path::Path;
+
+use jiff::Timestamp;
+
+use super::World;
+use super::commands::RECIPIENT;
+use super::node::Node;
+use crate::journal::Violation;
+use crate::sandbox::{Process, entries, text};
+use crate::sequence::{BackupDamage, Encryption};
+use crate::wait::{until, wait_for};
+
+pub enum Recorder {
+    Running(Process),
+    /// It starts again with the members.
+    Interrupted,
+    Away,
+}
+
+impl World<'_> {
+    pub(super) fn restart_recorder(&mut self) {
+        self.interrupt_recorder();
+        let mut args = Vec::from(["snapshot", "save", "--continuous"].map(String::from));
+        args.extend(self.save_args(&self.continuous.dir));
+        self.recorder = Recorder::Running(self.sandbox.spawn(&crate::operator(), &args));
+        self.wait_for_recorder();
+    }
+
+    pub(super) fn resume_recorder(&mut self) {
+        if matches!(self.recorder, Recorder::Interrupted) {
+            self.restart_recorder();
+        }
+    }
+
+    pub(super) fn interrupt_recorder(&mut self) {
+        if matches!(self.recorder, Recorder::Running(_)) {
+            self.recorder = Recorder::Interrupted;
+        }
+    }
+
+    pub(super) fn dismiss_recorder(&mut self) {
+        self.wait_for_recorder();
+        self.recorder = Recorder::Away;
+    }
+
+    /// Waits until a running recorder has stored the newest state, and a snapshot that leads to it.
+    pub(super) fn wait_for_recorder(&mut self) {
+        if !self.is_serving() {
+            return;
+        }
+        let Recorder::Running(process) = &mut self.recorder else { return };
+        let dir = &self.continuous.dir;
+        let files = || format!("{:#?}", [entries(dir), entries(&dir.join("history"))]);
+        let contents = wait_for("the recorder", files, || {
+            let contents = self.continuous.contents(&self.truth);
+            let has_arrived = contents.apparent.contains(&self.truth.newest());
+            (has_arrived || process.has_exited()).then_some(contents)
+        });
+        self.recorded.extend(contents.restorable);
+        if process.has_exited() {
+            self.journal.command("snapshot save", process.log());
+            self.journal.violation(Violation::RecorderGaveUp, "the cluster is serving");
+            self.recorder = Recorder::Away;
+        }
+    }
+
+    pub(super) fn take_nightly_backup(&self) {
+        // A manifest has whole seconds, and no real restore fits between two backups of one second.
+        let second = Timestamp::now().as_second();
+        until("the next second", || Timestamp::now().as_second() > second);
+        let answer = self.ask("snapshot save", &self.save_args(&self.nightly.dir));
+        assert!(answer.is_success(), "no backup was taken");
+    }
+
+    /// Returns whether there was a file to damage.
+    pub(super) fn damage_backup(&mut self, damage: BackupDamage) -> bool {
+        self.dismiss_recorder();
+        let before = self.continuous.contents(&self.truth).restorable;
+        let damaged = self.continuous.damage(damage, &self.truth, &mut self.random.split());
+        let Some(file) = damaged else { return false };
+        self.journal.event(format!("  of {}", file.file_name().unwrap().display()));
+        let destroyed = &before - &self.continuous.contents(&self.truth).restorable;
+        self.recorded = &self.recorded - &destroyed;
+        true
+    }
+
+    fn save_args(&self, dir: &Path) -> Vec<String> {
+        std::fs::create_dir_all(dir).unwrap();
+        let pki = self.spare.paths.pki();
+        let endpoints = Vec::from_iter(self.members.iter().map(Node::client_url));
+        let mut args = vec![
+            text(dir).into(),
+            format!("--root={}", text(&self.spare.root)),
+            format!("--endpoints={}", endpoints.join(",")),
+            format!("--cacert={}/ca.crt", text(&pki)),
+            format!("--cert={}/client.crt", text(&pki)),
+            format!("--key={}/client.key", text(&pki)),
+        ];
+        if self.encryption == Encryption::Encrypted {
+            args.push(format!("--recipient={RECIPIENT}"));
+        }
+        args
+    }
+}

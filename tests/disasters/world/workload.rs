@@ -1,0 +1,112 @@
+//! The clients' requests. Every value is unique, so no two histories have the same put.
+
+use etcd_client::{
+    AlarmAction, AlarmOptions, AlarmType, Compare, CompareOp, DeleteOptions, PutOptions, Txn, TxnOp,
+};
+
+use super::client::{Client, tolerate};
+use crate::random::Random;
+
+/// Every value starts with this.
+pub const VALUE_PREFIX: &str = "value-";
+/// No lease expires during a test.
+const LEASE_SECONDS: i64 = 86_400;
+
+pub struct Workload {
+    random: Random,
+    values_made: usize,
+}
+
+impl Workload {
+    pub fn new(random: Random) -> Self {
+        Self { random, values_made: 0 }
+    }
+
+    /// Sends so many requests, of which the first is a put.
+    pub fn write(&mut self, client: &Client, count: usize) {
+        self.put(client, PutOptions::new());
+        for _ in 1..count {
+            match self.random.within(1..=20) {
+                1 => self.use_lease(client),
+                2 => self.delete_range(client),
+                3..=5 => self.delete(client),
+                6..=10 => self.create_or_replace(client),
+                _ => self.put(client, PutOptions::new()),
+            }
+        }
+    }
+
+    /// Raises NOSPACE, sends requests that etcd logs and mostly rejects, and disarms the alarm.
+    pub fn write_without_space(&mut self, client: &Client) {
+        set_alarm(client, AlarmAction::Activate);
+        self.put(client, PutOptions::new());
+        self.delete(client);
+        self.create_or_replace(client);
+        let inner = Txn::new().and_then([TxnOp::put(self.key(), self.value(), None)]);
+        send(client, &Txn::new().and_then([TxnOp::txn(inner)]));
+        set_alarm(client, AlarmAction::Deactivate);
+    }
+
+    fn put(&mut self, client: &Client, options: PutOptions) {
+        let key = self.key();
+        let value = self.value();
+        client.call(async |mut etcd| {
+            tolerate("space exceeded", etcd.put(&*key, &*value, Some(options.clone())).await)
+        });
+    }
+
+    fn delete(&mut self, client: &Client) {
+        let key = self.key();
+        client.call(async |mut etcd| etcd.delete(&*key, None).await);
+    }
+
+    fn delete_range(&mut self, client: &Client) {
+        let range = TxnOp::delete(self.prefix(), Some(DeleteOptions::new().with_prefix()));
+        send(client, &Txn::new().and_then([range]));
+    }
+
+    /// A transaction whose outcome depends on the state.
+    fn create_or_replace(&mut self, client: &Client) {
+        let key = self.key();
+        let replacement = TxnOp::put(format!("{key}/new"), self.value(), None);
+        let transaction = Txn::new()
+            .when([Compare::mod_revision(&*key, CompareOp::Equal, 0)])
+            .and_then([TxnOp::put(&*key, self.value(), None)])
+            .or_else([TxnOp::delete(&*key, None), replacement]);
+        send(client, &transaction);
+    }
+
+    fn use_lease(&mut self, client: &Client) {
+        let lease = client.call(async |mut etcd| etcd.lease_grant(LEASE_SECONDS, None).await).id();
+        self.put(client, PutOptions::new().with_lease(lease));
+        if self.random.one_in(2) {
+            client.call(async |mut etcd| tolerate("not found", etcd.lease_revoke(lease).await));
+        }
+    }
+
+    fn prefix(&mut self) -> String {
+        format!("/{}/", self.random.within(1..=6))
+    }
+
+    fn key(&mut self) -> String {
+        format!("{}{}", self.prefix(), self.random.within(1..=4))
+    }
+
+    /// A page holds several values, so a few writes make a tree.
+    fn value(&mut self) -> String {
+        self.values_made += 1;
+        format!("{VALUE_PREFIX}{}-{}", self.values_made, "x".repeat(self.random.within(0..=900)))
+    }
+}
+
+fn send(client: &Client, transaction: &Txn) {
+    client.call(async |mut etcd| tolerate("space exceeded", etcd.txn(transaction.clone()).await));
+}
+
+/// NOSPACE applies to the whole cluster, whichever member it names.
+fn set_alarm(client: &Client, action: AlarmAction) {
+    let mut options = AlarmOptions::new();
+    options.with_member(1);
+    client
+        .call(async |mut etcd| etcd.alarm(action, AlarmType::Nospace, Some(options.clone())).await);
+}
