@@ -16,8 +16,6 @@ use crate::support::workload::{RATE, assert_unnoticed};
 const LIMIT: Duration = Duration::from_secs(900);
 /// An API server has a connection to etcd for each, so these exceed the soft limit on open files.
 const CRDS: usize = 1200;
-/// `undelete` takes deletions that are at most 10 s apart for one accident.
-const BETWEEN_ACCIDENTS: Duration = Duration::from_secs(11);
 
 #[test]
 #[ignore = "needs a test bed"]
@@ -76,8 +74,6 @@ fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
     create_marker(fixture, "lost");
     kubectl(fixture, &["delete", "configmap/lost", "-n", NAMESPACE]);
     until_nodes_record(fixture, 1);
-    // The upgrade's workload deletes objects too, which `undelete` would report as still missing.
-    std::thread::sleep(BETWEEN_ACCIDENTS);
     upgrade(fixture, || install_today(fixture));
 
     fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
