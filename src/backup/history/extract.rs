@@ -186,7 +186,11 @@ impl<'a> Extraction<'a> {
 
     /// Fails if a snapshot that was taken after the window's end contradicts the window. Releases up
     /// to 0.4.0 began no new history when etcd had gone back.
-    async fn check_late_snapshot(&self, catalog: &Catalog, window: &Window) -> Result<(), Error> {
+    pub(super) async fn check_late_snapshot(
+        &self,
+        catalog: &Catalog,
+        window: &Window,
+    ) -> Result<(), Error> {
         let Some(chain) = catalog.chain_of_late_snapshot(window) else { return Ok(()) };
         // A snapshot that cannot be read contradicts nothing.
         let Ok(staged) = chain.stage(self.store, self.out, self.space).await else { return Ok(()) };

@@ -24,6 +24,11 @@ pub(crate) enum SnapshotError {
     Access(#[from] etcd_operator_doctor::AccessError),
     #[error(transparent)]
     Salvage(#[from] etcd_operator_salvage::Error),
+    #[error(transparent)]
+    Sources(#[from] Box<etcd_operator_recover::error::RecoverError>),
+    /// With one line for each source.
+    #[error("{}", .0.join("\n"))]
+    NoSource(Vec<String>),
     #[error(
         "the database in {name} {source}. Its digest is right, so it was damaged before it was saved; \
          use another backup, or see what `etcd-operator snapshot salvage` recovers"

@@ -17,9 +17,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use etcd_operator_command::runtime::{block_on, command};
 
-pub(crate) use self::error::SnapshotError;
-pub(crate) use self::read::{walk, with_bar};
-pub(crate) use self::salvage::unpack_newest;
+pub(crate) use self::read::with_bar;
 
 /// `etcd-operator snapshot …`.
 #[derive(Args)]

@@ -1,17 +1,20 @@
 //! `snapshot salvage`: rebuilds a snapshot from a damaged data directory.
+//!
+//! The directory and the backup are ranked as `recover` ranks them. This command replaces no data,
+//! so it asks for no consent: what may be lost is in its output and its exit code.
 
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::history::{Moment, extract, local_zone};
-use etcd_operator_backup::{DiskReserve, Identities, Store, make_plain};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::links::DAMAGED_DATA;
 use etcd_operator_command::output::{Format, Output, outln, printable};
-use etcd_operator_salvage::{Input, salvage};
+use etcd_operator_plan::sources::{History, Kind, Loss, Others};
+use etcd_operator_recover::sources::{Evaluated, Offer, Sources, evaluate};
+use etcd_operator_salvage::{BackupUse, Doubt, Error, Input, Report, salvage, salvage_backup};
+use tempfile::TempPath;
 
 use super::error::SnapshotError;
-use super::get::RESERVE_BYTES;
 use super::read::parent;
 
 const PARTIAL: u8 = 3;
@@ -29,7 +32,7 @@ pub(super) struct Salvage {
     #[arg(value_name = "FILE")]
     out: PathBuf,
     /// A backup of the same cluster, or the directory of a continuous one. If the log reaches back to
-    /// it, no page of the damaged database is needed.
+    /// it, no page of the damaged database is needed. It is not used if it is of another history.
     #[arg(long, value_name = "FILE|DIR")]
     backup: Option<PathBuf>,
     /// etcd's --wal-dir, if it has one.
@@ -48,40 +51,82 @@ impl Salvage {
         }
         let mut input = Input::of(&self.data_dir);
         input.wal_dir = self.wal_dir.clone().unwrap_or(input.wal_dir);
-        let (dir, mut backup) = (parent(&self.out), None);
-        if let Some(source) = &self.backup {
-            let work = tempfile::Builder::new().prefix(".salvage-").tempdir_in(dir);
-            let work = work.map_err(SnapshotError::file(dir))?;
-            let plain = work.path().join("backup.db");
-            unpack_newest(source, self.identity.keys(), &plain).await?;
-            backup = Some((plain, work));
+        if self.out.exists() {
+            return Err(Error::Exists(self.out.clone()).into());
         }
-        let report = salvage(&input, backup.as_ref().map(|(plain, _)| plain.as_path()), &self.out)?;
+        let _lock = input.lock()?;
+
+        let offer = Offer {
+            files: &input,
+            backups: self.backup.as_slice(),
+            keys: self.identity.keys(),
+            work_dir: parent(&self.out),
+        };
+        let sources = evaluate(&offer).await.map_err(Box::new)?;
+        let report = self.write_best(&sources, &input)?;
+        self.print(&report);
+        Ok(if report.complete { 0 } else { PARTIAL })
+    }
+
+    fn write_best(&self, sources: &Sources, input: &Input) -> Result<Report, SnapshotError> {
+        let no_source = || SnapshotError::NoSource(sources.problems());
+        let (best, choice) = sources.choose(Others::MayHaveMore).ok_or_else(no_source)?;
+        let snapshot = best.snapshot.as_deref().ok_or_else(no_source)?;
+        let mut report = match &best.salvaged {
+            Some(report) => {
+                move_durably(snapshot, &self.out).map_err(SnapshotError::file(&self.out))?;
+                report.clone()
+            }
+            // The best is a backup alone. The member's log tells whether anything came after it.
+            None if best.source.history == History::Current => {
+                salvage(input, Some(snapshot), &self.out)?
+            }
+            None => salvage_backup(snapshot, &self.out)?,
+        };
+
+        let backups = || sources.all.iter().filter(|row| row.source.kind == Kind::Backup);
+        report.backup = report.backup.take().or_else(|| backups().next().map(relation_of));
+        // The ranking decides this doubt, because it also knows what the backup's directory says.
+        report.doubts.retain(|doubt| !matches!(doubt, Doubt::BackupMayBeNewer { .. }));
+        if choice.losses.contains(&Loss::UnusedSource)
+            && let Some(revision) = backups().map(|row| row.source.revision).max()
+        {
+            report.doubts.push(Doubt::BackupMayBeNewer { revision });
+        }
+        report.complete = report.doubts.is_empty();
+        Ok(report)
+    }
+
+    fn print(&self, report: &Report) {
         match self.format.output {
             Output::Json => outln!("{}", serde_json::json!(report)),
             Output::Table => {
                 outln!("{}", printable(&format!("{}: {report}", self.out.display())));
+                if report.other_voters > 0 {
+                    outln!(
+                        "This is one of {} members. The others may have later writes: salvage each, \
+                         and compare the revisions",
+                        report.other_voters + 1
+                    );
+                }
                 outln!(
                     "Restore it with a revision bump, and keep the damaged data: see {DAMAGED_DATA}"
                 );
             }
         }
-        Ok(if report.complete { 0 } else { PARTIAL })
     }
 }
 
-/// Writes the plain snapshot of a backup, or of the newest moment of a directory.
-pub(crate) async fn unpack_newest(
-    source: &Path,
-    keys: Identities,
-    out: &Path,
-) -> Result<(), SnapshotError> {
-    let space = DiskReserve { dir: parent(out).to_owned(), percent: 0, bytes: RESERVE_BYTES };
-    if source.is_dir() {
-        let store = Store::directory(source)?.with_keys(keys);
-        extract(&store, Moment::Latest, &local_zone(), out, &space).await?;
-    } else {
-        make_plain(source, &keys, out, &space).await?;
+fn relation_of(backup: &Evaluated) -> BackupUse {
+    match (&backup.relation, &backup.problem) {
+        (Some(relation), _) => relation.clone(),
+        (None, Some(why)) => BackupUse::Unusable { why: why.clone() },
+        (None, None) => BackupUse::Unknown { revision: backup.source.revision },
     }
-    super::walk(out, &source.display().to_string())
+}
+
+/// Renames a synced file, without replacing one that has appeared meanwhile.
+fn move_durably(from: &Path, to: &Path) -> std::io::Result<()> {
+    TempPath::try_from_path(from)?.persist_noclobber(to)?;
+    std::fs::File::open(parent(to))?.sync_all()
 }
