@@ -16,7 +16,7 @@ use prost::Message as _;
 use super::catalog::Catalog;
 use super::chain::{Chain, blocking};
 use super::ends::End;
-use super::extract::despite_merges;
+use super::extract::{Extraction, despite_merges};
 use super::fold::FoldError;
 use super::moment::Moment;
 use super::part::Part;
@@ -41,6 +41,9 @@ pub async fn write_past(
         let catalog = Catalog::of(store).await?;
         let (end, chains) = locate(store, &catalog, question).await?;
         let former_history = former_history(&catalog, &end);
+        if question.moment() == Moment::Latest && former_history.is_none() {
+            Extraction::new(store, out, space)?.check_late_snapshot(&catalog, &end.window).await?;
+        }
         let mut all = chains.into_iter().peekable();
         while let Some(chain) = all.next() {
             let written = async {
