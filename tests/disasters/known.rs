@@ -4,8 +4,8 @@ use crate::run::Case;
 use crate::sequence::BackupDamage::MissingSnapshot;
 use crate::sequence::Encryption::{Encrypted, Plain};
 use crate::sequence::Event::{
-    BackupDamage, MemberDamage, MemberLags, NoSpace, PowerCut, RecorderLeaves, RecorderRestarts,
-    Restore, Writes,
+    BackupDamage, MemberDamage, MemberLags, NoSpace, PowerCut, PowerCutLosingCommits,
+    RecorderLeaves, RecorderRestarts, Restore, Writes,
 };
 use crate::sequence::MemberDamage::{ErasedPage, MissingDatabase};
 use crate::sequence::Restore::{ByHand, Ours};
@@ -26,13 +26,7 @@ pub fn cases() -> Vec<Case> {
         (
             "the-backup-is-from-before-a-restore",
             Sequence {
-                events: vec![
-                    Writes,
-                    RecorderLeaves,
-                    Restore(ByHand),
-                    PowerCut,
-                    MemberDamage(0, MissingDatabase),
-                ],
+                events: vec![Writes, RecorderLeaves, Restore(ByHand), PowerCutLosingCommits],
                 ..one()
             },
         ),

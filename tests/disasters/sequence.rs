@@ -38,6 +38,8 @@ pub enum Event {
     NoSpace,
     /// Writes, after which all processes are killed at once. They start with the next writes.
     PowerCut,
+    /// The same, and each database loses the commits since its member started. The logs have them.
+    PowerCutLosingCommits,
     /// The member with this index stops until the next restore, and loses data.
     MemberDamage(usize, MemberDamage),
     /// The recorder leaves, and its directory loses data.
@@ -113,6 +115,7 @@ impl Event {
             Self::MemberLags,
             Self::NoSpace,
             Self::PowerCut,
+            Self::PowerCutLosingCommits,
         ];
         let damage_of = |member| {
             MemberDamage::VARIANTS.iter().map(move |damage| Self::MemberDamage(member, *damage))
@@ -138,7 +141,8 @@ impl Event {
 
     fn weight(self, members: usize) -> usize {
         match self {
-            Self::Restore(Restore::ByHand) | Self::RecorderRestarts | Self::MemberLags => 12,
+            Self::Restore(Restore::ByHand) | Self::RecorderRestarts => 12,
+            Self::MemberLags => 24,
             Self::Restore(Restore::ByKeeper) | Self::BackupDamage(_) => 2,
             Self::Restore(Restore::Ours | Restore::ByHandWithBump) => 4,
             Self::MemberDamage(..) => 4_usize.div_ceil(members),
@@ -146,8 +150,8 @@ impl Event {
             | Self::Compaction
             | Self::NightlyBackup
             | Self::RecorderLeaves
-            | Self::NoSpace
-            | Self::PowerCut => 8,
+            | Self::NoSpace => 8,
+            Self::PowerCut | Self::PowerCutLosingCommits => 5,
         }
     }
 }

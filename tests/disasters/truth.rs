@@ -46,8 +46,12 @@ pub struct Truth {
 }
 
 impl Keyspace {
+    pub fn value(&self, key: &[u8]) -> Option<&Vec<u8>> {
+        self.keys.get(key).map(|record| &record.value)
+    }
+
     /// Leaves out the keys that a keeper writes.
-    fn client_keys(&self) -> impl Iterator<Item = (&Vec<u8>, &Record)> {
+    pub fn client_keys(&self) -> impl Iterator<Item = (&Vec<u8>, &Record)> {
         self.keys.iter().filter(|(key, _)| !key.starts_with(b"etcd-operator/"))
     }
 }

@@ -11,6 +11,7 @@ use crate::random::Random;
 use crate::sandbox::{Answer, text};
 use crate::truth::StateId;
 use crate::world::backup::{Backup, Contents};
+use crate::world::commands::USAGE;
 
 /// The commands that return a backup's data.
 #[derive(Clone, Copy)]
@@ -52,9 +53,7 @@ impl Oracle<'_> {
             }
         }
         self.read_latest(Reader::Restore, &self.world.continuous, &recorded);
-        if random.one_in(4) {
-            self.verify_unsound_snapshot(random);
-        }
+        self.verify_unsound_snapshot(random);
     }
 
     /// Some revisions that the backup has, and some of the newest history that it may lack.
@@ -100,19 +99,24 @@ impl Oracle<'_> {
 
     fn list(&self, backup: &Backup, contents: &Contents) {
         let answer = self.world.ask("snapshot list", &[text(&backup.dir), "--output=json"]);
+        if answer.code == Some(USAGE) {
+            return;
+        }
         if !answer.is_success() {
             return self.forbid_refusal(contents.best(self.truth), Violation::NeedlessRefusal);
         }
         for row in answer.json().as_array().unwrap() {
             let file = Path::new(row["file"].as_str().unwrap());
-            if !backup.flipped.contains(file) {
+            let is_marked_damaged =
+                answer.stderr.contains(file.file_name().unwrap().to_str().unwrap());
+            if !(is_marked_damaged && backup.flipped.contains(file)) {
                 // The revision in a manifest is a lower bound.
                 let listed = row["manifest"]["revision"].as_i64().unwrap();
                 self.require_listed(file, None, &(listed..=i64::MAX));
             }
         }
         let lines = answer.stderr.lines().filter(|line| line.starts_with("restorable: "));
-        for window in lines.flat_map(windows).filter(|_| backup.flipped.is_empty()) {
+        for window in lines.flat_map(windows) {
             self.journal.count("listed window");
             let (first, last) = window.revisions.clone().into_inner();
             let mut moments = Vec::from([first, (first + last) / 2, last].map(|at| at.to_string()));

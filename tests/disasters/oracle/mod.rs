@@ -11,9 +11,8 @@
 //!
 //! - To a command that gets only a backup, the newest history is the newest of which a manifest or
 //!   a segment is left.
-//! - `list` reads no content, so only `verify` must find a flipped bit.
-//! - A result that is declared partial is not compared with the truth. It is a refusal, unless the
-//!   user accepts it.
+//! - A result that is declared partial need not be a state that existed. It counts as a refusal.
+//!   If a source holds a whole state, it must not be older than that, or have an abandoned write.
 
 mod backups;
 mod recover;
@@ -63,6 +62,30 @@ impl Oracle<'_> {
         } else if let Some(had) = at_least.filter(|had| !self.truth.includes(result, *had)) {
             let why = format!("it is {}, but a source has {}", describe(result), describe(had));
             self.journal.violation(Violation::LostWrite, &why);
+        }
+    }
+
+    /// Requires a partial result to have no value of an abandoned history, and to be no worse than
+    /// the state that a source holds: it has each key of that which was never changed afterwards.
+    fn require_partial_result(&self, found: &Keyspace, held: Option<StateId>) {
+        let Some(held) = held else { return };
+        let newest = self.truth.newest();
+        for (key, record) in found.client_keys() {
+            let mut values =
+                self.truth.ancestry(newest).map(|state| self.truth[state].keyspace.value(key));
+            let is_current = values.any(|value| value == Some(&record.value));
+            let why = format!("the newest history never had this value of {}", key.escape_ascii());
+            self.journal.require(is_current, Violation::AbandonedHistory, &why);
+        }
+        for (key, record) in self.truth[held].keyspace.client_keys() {
+            if self.truth[newest].keyspace.value(key) == Some(&record.value) {
+                let why = format!("{} has {}", self.truth.describe(held), key.escape_ascii());
+                self.journal.require(
+                    found.value(key) == Some(&record.value),
+                    Violation::LostWrite,
+                    &why,
+                );
+            }
         }
     }
 

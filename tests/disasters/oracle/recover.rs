@@ -85,6 +85,9 @@ impl Oracle<'_> {
         if has_detour && request.member == asked.member {
             self.forbid_refusal(self.answerable(asked), Violation::NeedlessRefusal);
         }
+        if is_partial && let Some(served) = &accepted.served {
+            self.require_partial_result(served, self.given(request));
+        }
         let result = if is_partial { None } else { self.result_of(accepted) };
         if request.command == Recovery::FromSnapshot {
             // Naming a backup is the consent to lose what came after it.

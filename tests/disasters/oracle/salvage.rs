@@ -40,6 +40,7 @@ impl Oracle<'_> {
             }
         } else if answer.code == Some(PARTIAL) {
             self.journal.count("partial salvage");
+            self.require_partial_result(&Database::read(&out).keyspace(), held);
             self.forbid_refusal(self.salvageable(node, backups), Violation::NeedlessRefusal);
         } else {
             self.forbid_refusal(held, Violation::NeedlessRefusal);

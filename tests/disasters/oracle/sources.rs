@@ -1,7 +1,8 @@
 //! What a member's files and the backups certainly have, according to what the test did to them.
 
+use std::collections::BTreeSet;
+
 use super::Oracle;
-use crate::bbolt::Database;
 use crate::random::Random;
 use crate::truth::StateId;
 use crate::world::backup::Backup;
@@ -18,22 +19,21 @@ impl Oracle<'_> {
     /// The member's last state, if a salvage can rebuild it beyond doubt.
     ///
     /// That takes the whole log and a state to replay it on: the database, the empty state of a
-    /// cluster that was never restored, or a backup that shares a write with the log.
+    /// cluster that was never restored, or a backup that shares writes with the log.
     pub(super) fn salvageable(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
         let has_start = node.data.is_database_intact
             || self.truth.last_restored().is_none()
-            || self.current_states(backups).any(|state| self.shares_a_put(node, state));
+            || self.current_states(backups).any(|state| self.overlaps_log(node, state));
         let is_certain = node.data.is_log_intact && has_start && !self.world.has_ambiguous_request;
         is_certain.then_some(node.data.reached)
     }
 
     /// The newest state of the newest history that these sources hold as a whole.
     pub(super) fn newest_held(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
-        let in_database = node.data.is_database_intact.then(|| {
-            let keyspace = Database::read(&node.database()).keyspace();
-            self.truth.find(&keyspace).expect("an intact database holds a state")
-        });
-        self.current_states(backups).chain(in_database).chain(self.salvageable(node, backups)).max()
+        self.current_states(backups)
+            .chain(node.data.in_database)
+            .chain(self.salvageable(node, backups))
+            .max()
     }
 
     /// The last restorable state of each backup that has reached the newest history.
@@ -43,10 +43,12 @@ impl Oracle<'_> {
         best.filter(move |state| self.truth[*state].history == newest)
     }
 
-    /// Whether a state has a value that is also in the member's log.
-    fn shares_a_put(&self, node: &Node, state: StateId) -> bool {
+    /// Whether a state has the values of two revisions that are also in the member's log. One shows
+    /// nothing to a command, because a client may repeat its last write after a restore.
+    fn overlaps_log(&self, node: &Node, state: StateId) -> bool {
         let restored = self.truth.last_restored().map_or(0, |start| self.truth.revision(start));
         let logged = restored + 1..=self.truth.revision(node.data.reached);
-        self.truth[state].keyspace.keys.values().any(|record| logged.contains(&record.modified))
+        let revisions = self.truth[state].keyspace.keys.values().map(|record| record.modified);
+        BTreeSet::from_iter(revisions.filter(|revision| logged.contains(revision))).len() >= 2
     }
 }

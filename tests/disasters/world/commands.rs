@@ -14,8 +14,7 @@ pub const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rf
 pub const USAGE: i32 = 2;
 pub const PARTIAL: i32 = 3;
 
-const WITHOUT_IDENTITY: [&str; 4] =
-    ["snapshot save", "snapshot list", "recover inspect", "recover from-survivor"];
+const WITHOUT_IDENTITY: [&str; 3] = ["snapshot save", "recover inspect", "recover from-survivor"];
 
 impl World<'_> {
     /// Runs a command such as `snapshot get`, with the private key if it needs one.

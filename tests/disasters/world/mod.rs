@@ -86,6 +86,7 @@ impl<'a> World<'a> {
         }
         world.wait_for_recorder();
         world.cut_power();
+        world.read_databases();
         journal.event(format!("The end at {}", world.truth.describe(world.truth.newest())));
         world
     }
@@ -167,6 +168,11 @@ impl<'a> World<'a> {
                 self.write();
                 self.cut_power();
             }
+            Event::PowerCutLosingCommits => {
+                self.write();
+                self.interrupt_recorder();
+                self.members.iter_mut().for_each(Node::kill_and_lose_commits);
+            }
             Event::MemberDamage(member, damage) => {
                 self.stop_member(member);
                 return self.members[member].damage(damage, &mut self.random.split());
@@ -239,6 +245,13 @@ impl<'a> World<'a> {
             tolerate("compacted", etcd.compact(revision, Some(options)).await)
         });
         self.read_new_states();
+    }
+
+    fn read_databases(&mut self) {
+        for node in self.members.iter_mut().filter(|node| node.data.is_database_intact) {
+            let state = self.truth.find(&Database::read(&node.database()).keyspace());
+            node.data.in_database = Some(state.expect("an intact database holds a state"));
+        }
     }
 
     /// Adds the new revisions to the truth, and waits until each running member has them.

@@ -50,6 +50,8 @@ pub struct Node {
 pub struct Data {
     /// The last state that the member has served.
     pub reached: StateId,
+    /// The state in its database at the end of the sequence, if that is intact.
+    pub in_database: Option<StateId>,
     pub is_database_intact: bool,
     pub is_log_intact: bool,
     /// Whether it stays off until the next restore.
@@ -58,12 +60,20 @@ pub struct Data {
 
 pub struct Etcd {
     pub client: Client,
-    _process: Process,
+    /// `None` for the first start of a new cluster.
+    database_at_start: Option<Vec<u8>>,
+    process: Process,
 }
 
 impl Data {
     pub fn intact(reached: StateId) -> Self {
-        Self { reached, is_database_intact: true, is_log_intact: true, is_off: false }
+        Self {
+            reached,
+            in_database: None,
+            is_database_intact: true,
+            is_log_intact: true,
+            is_off: false,
+        }
     }
 
     pub fn is_intact(&self) -> bool {
@@ -137,12 +147,21 @@ impl Node {
             "--unsafe-no-fsync".into(),
             "--log-level=error".into(),
         ]);
+        let database_at_start = fs::read(self.database()).ok();
         let mut process = sandbox.spawn(&etcd_bin("etcd"), &flags);
         wait_for("etcd to listen", String::new, || {
             assert!(!process.has_exited(), "etcd has exited: {}", process.log());
             TcpStream::connect((self.ip, self.port(Port::Client))).ok()
         });
-        Etcd { client: self.connect(), _process: process }
+        Etcd { client: self.connect(), database_at_start, process }
+    }
+
+    pub fn kill_and_lose_commits(&mut self) {
+        let Some(etcd) = self.etcd.take() else { return };
+        drop(etcd.process);
+        if let Some(bytes) = etcd.database_at_start {
+            fs::write(self.database(), bytes).unwrap();
+        }
     }
 
     /// Cuts off most of the 64 MB of zeros with which etcd creates each file of its log. Reading
