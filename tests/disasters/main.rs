@@ -16,6 +16,7 @@ mod bbolt;
 mod journal;
 mod known;
 mod oracle;
+mod poll;
 mod random;
 mod run;
 mod sandbox;

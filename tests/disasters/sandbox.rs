@@ -13,7 +13,7 @@ use std::process::{Child, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::wait::wait_for;
+use crate::poll::wait_for;
 
 /// Reads the paths to remove. A process that is being killed may still create a file.
 const CLEAN_UP: &str = r#"

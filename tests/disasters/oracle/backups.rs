@@ -155,14 +155,13 @@ impl Oracle<'_> {
     /// A revision that several histories have means the newest of them.
     fn read_revision(&self, backup: &Backup, contents: &Contents, revision: i64) {
         let has_revision = |state: &StateId| self.truth.revision(*state) == revision;
-        let candidates = Vec::from_iter(contents.apparent.iter().copied().filter(has_revision));
-        let is_current = |state: &StateId| self.truth.includes(contents.latest.unwrap(), *state);
-        let current = candidates.iter().copied().find(is_current);
+        let meant = contents.apparent.iter().copied().rfind(has_revision);
         match self.read(Reader::Get, &backup.dir, Some(&revision.to_string())) {
-            Outcome::State(state) => self.require_between(state, None, current.unwrap_or(state)),
+            // The newest history may have inherited the revision from an older one.
+            Outcome::State(state) if self.truth.includes(contents.latest.unwrap(), state) => {}
+            Outcome::State(state) => self.require_between(state, None, meant.unwrap_or(state)),
             Outcome::Invented => {}
             Outcome::Refused(answer) => {
-                let meant = current.or(candidates.last().copied());
                 let restorable = meant.filter(|state| contents.restorable.contains(state));
                 self.forbid_refusal(restorable, Violation::NeedlessRefusal);
                 self.take_named_step(Reader::Get, backup, contents, &answer);

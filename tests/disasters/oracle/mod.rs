@@ -11,6 +11,8 @@
 //!
 //! - To a command that gets only a backup, the newest history is the newest of which a manifest or
 //!   a segment is left.
+//! - A backup that is ahead of a member and does not overlap with its files may be of any history.
+//!   Leaving it unused takes consent, but is no lost write.
 //! - A result that is declared partial need not be a state that existed. It counts as a refusal.
 //!   If a source holds a whole state, it must not be older than that, or have an abandoned write.
 
@@ -25,6 +27,7 @@ use crate::random::Random;
 use crate::sequence::Sequence;
 use crate::truth::{Keyspace, StateId, Truth};
 use crate::world::World;
+use crate::world::workload::AMBIGUOUS_KEY;
 
 struct Oracle<'a> {
     world: &'a World<'a>,
@@ -70,7 +73,7 @@ impl Oracle<'_> {
     fn require_partial_result(&self, found: &Keyspace, held: Option<StateId>) {
         let Some(held) = held else { return };
         let newest = self.truth.newest();
-        for (key, record) in found.client_keys() {
+        for (key, record) in found.client_keys().filter(|(key, _)| *key != AMBIGUOUS_KEY) {
             let mut values =
                 self.truth.ancestry(newest).map(|state| self.truth[state].keyspace.value(key));
             let is_current = values.any(|value| value == Some(&record.value));

@@ -41,7 +41,9 @@ impl Oracle<'_> {
         } else if answer.code == Some(PARTIAL) {
             self.journal.count("partial salvage");
             self.require_partial_result(&Database::read(&out).keyspace(), held);
-            self.forbid_refusal(self.salvageable(node, backups), Violation::NeedlessRefusal);
+            if backup.is_none_or(|backup| !self.may_lag_behind(node, backup)) {
+                self.forbid_refusal(self.salvageable(node, backups), Violation::NeedlessRefusal);
+            }
         } else {
             self.forbid_refusal(held, Violation::NeedlessRefusal);
             let names_step = answer.stderr.contains("backup");

@@ -30,14 +30,42 @@ impl Oracle<'_> {
 
     /// The newest state of the newest history that these sources hold as a whole.
     pub(super) fn newest_held(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
-        self.current_states(backups)
+        let mut usable = backups.to_vec();
+        usable.retain(|backup| !self.is_ahead_without_overlap(node, backup));
+        self.current_states(&usable)
             .chain(node.data.in_database)
             .chain(self.salvageable(node, backups))
             .max()
     }
 
+    /// Whether a member may lag behind a part of a backup that cannot be read or compared.
+    pub(super) fn may_lag_behind(&self, node: &Node, backup: &Backup) -> bool {
+        let contents = backup.contents(self.truth);
+        let unreadable = contents.latest.filter(|latest| !contents.restorable.contains(latest));
+        let claims_more = unreadable.is_some_and(|latest| {
+            self.truth.revision(latest) > self.truth.revision(node.data.reached)
+        });
+        self.world.members.len() > 1 && (claims_more || self.is_ahead_without_overlap(node, backup))
+    }
+
+    /// Whether the last window of a backup starts after the member's files end, and has none of the
+    /// writes in its log.
+    fn is_ahead_without_overlap(&self, node: &Node, backup: &Backup) -> bool {
+        let contents = backup.contents(self.truth);
+        let Some(best) = contents.best(self.truth) else { return false };
+        let window =
+            self.truth.ancestry(best).take_while(|state| contents.restorable.contains(state));
+        let start = window.map(|state| self.truth.revision(state)).min().unwrap();
+        if !node.data.is_log_intact {
+            return start > self.truth.revision(node.data.in_database.unwrap_or(node.data.reached));
+        }
+        let has_logged_writes =
+            self.truth.includes(best, node.data.reached) && self.overlaps_log(node, best);
+        start > self.truth.revision(node.data.reached) && !has_logged_writes
+    }
+
     /// The last restorable state of each backup that has reached the newest history.
-    pub(super) fn current_states(&self, backups: &[&Backup]) -> impl Iterator<Item = StateId> {
+    fn current_states(&self, backups: &[&Backup]) -> impl Iterator<Item = StateId> {
         let newest = self.truth[self.truth.newest()].history;
         let best = backups.iter().filter_map(|backup| backup.contents(self.truth).best(self.truth));
         best.filter(move |state| self.truth[*state].history == newest)

@@ -7,8 +7,8 @@ use std::time::Duration;
 use etcd_client::{Certificate, ConnectOptions, Error, GetOptions, Identity, KeyValue, TlsOptions};
 use tokio::runtime::Runtime;
 
+use crate::poll::wait_for;
 use crate::truth::{Keyspace, Record};
-use crate::wait::wait_for;
 
 /// Longer than etcd's own timeout of a request.
 const ATTEMPT: Duration = Duration::from_secs(20);

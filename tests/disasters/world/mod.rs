@@ -8,7 +8,7 @@ pub mod commands;
 pub mod node;
 mod recorder;
 mod restore;
-mod workload;
+pub mod workload;
 
 use std::collections::BTreeSet;
 use std::fs;

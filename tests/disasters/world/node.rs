@@ -16,11 +16,11 @@ use super::workload::VALUE_PREFIX;
 use crate::bbolt::Database;
 use crate::binaries::etcd_bin;
 use crate::pki::Ca;
+use crate::poll::wait_for;
 use crate::random::Random;
 use crate::sandbox::{Process, Sandbox, entries, text};
 use crate::sequence::MemberDamage;
 use crate::truth::StateId;
-use crate::wait::wait_for;
 
 pub const PORTS_PER_NODE: u16 = 5;
 /// Several times what a sequence writes to a log.

@@ -8,9 +8,10 @@ use super::World;
 use super::commands::RECIPIENT;
 use super::node::Node;
 use crate::journal::Violation;
+use crate::poll::wait_for;
 use crate::sandbox::{Process, entries, text};
 use crate::sequence::{BackupDamage, Encryption};
-use crate::wait::{until, wait_for};
+use crate::wait::until;
 
 pub enum Recorder {
     Running(Process),

@@ -9,6 +9,8 @@ use crate::random::Random;
 
 /// Every value starts with this.
 pub const VALUE_PREFIX: &str = "value-";
+/// The key of the nested put under NOSPACE.
+pub const AMBIGUOUS_KEY: &[u8] = b"/nested";
 /// No lease expires during a test.
 const LEASE_SECONDS: i64 = 86_400;
 
@@ -42,7 +44,7 @@ impl Workload {
         self.put(client, PutOptions::new());
         self.delete(client);
         self.create_or_replace(client);
-        let inner = Txn::new().and_then([TxnOp::put(self.key(), self.value(), None)]);
+        let inner = Txn::new().and_then([TxnOp::put(AMBIGUOUS_KEY, self.value(), None)]);
         send(client, &Txn::new().and_then([TxnOp::txn(inner)]));
         set_alarm(client, AlarmAction::Deactivate);
     }
