@@ -75,7 +75,9 @@ fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
             let (report, peak) = (owner.report(), disk.content().peak);
             assert!(report.reason == "NoRoom" && report.message.contains(remedy), "{report:?}");
             assert!(peak <= 300_000, "{peak} bytes");
-            fold(&disk.store(), Moment::Latest).await.unwrap();
+            // Later changes may lack a snapshot, and the last moment is then refused.
+            let ends = Catalog::of(&disk.store()).await.unwrap().ends();
+            fold(&disk.store(), ends[0].moment).await.unwrap();
 
             let _owner = if percent == 50 {
                 drop(owner);

@@ -34,8 +34,9 @@ impl Scene {
             storage,
         };
         scene.put("common", 5, "value");
-        snapshot(&["save", text(&scene.member().root), "--endpoint", &scene.member().url], 0, "");
-        snapshot(&["get", text(&scene.member().root), text(&scene.saved())], 0, "");
+        let backups = tempfile::tempdir().unwrap();
+        snapshot(&["save", text(backups.path()), "--endpoint", &scene.member().url], 0, "");
+        snapshot(&["get", text(backups.path()), text(&scene.saved())], 0, "");
         scene.record_until("took the snapshot");
         scene
     }
