@@ -229,11 +229,17 @@ fn add_database(data: &mut Data, dir: &Path) {
     let before = stamp(&file);
     let verified = Db::open(&file).and_then(|mut db| {
         data.revision = db.revision()?;
-        db.verify()
+        db.verify()?;
+        db.applied_index()
     });
+    // A follower may apply a few committed entries before it has synced them.
+    let is_alone = data.voters.iter().all(|voters| voters.len() == 1);
     let problem = match verified {
-        Ok(()) => damage::of_log(dir, &dir.join("member/wal")),
-        Err(DbError::Busy) => None,
+        // The log is read again, because a running etcd may have appended to it.
+        Ok(applied) if is_alone && applied > data.last_index => {
+            damage::of_log(dir, &dir.join("member/wal"))
+        }
+        Ok(_) | Err(DbError::Busy) => None,
         Err(error) => Some(format!("its database {error}")),
     };
     // The pages that a running etcd rewrites meanwhile only look damaged.

@@ -212,7 +212,9 @@ impl<'a> Rebuild<'a> {
             chosen.ok_or_else(|| RecoverError::NoData(self.sources.problems().join("; ")))?;
         self.console.say(self.sources.table().trim_end());
         self.sources.problems().iter().for_each(|problem| self.console.say(problem));
-        if let Some(salvaged) = &best.salvaged {
+        if let Some(salvaged) = &best.salvaged
+            && best.source.kind != Kind::Backup
+        {
             self.console.say(format!("The result is {salvaged}"));
         }
         let lineage = self.new_lineage(best)?;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use etcd_operator_backup::history::{Catalog, End, extract_intact};
+use etcd_operator_backup::history::{Catalog, End, extract_end, extract_intact};
 use etcd_operator_backup::{DiskReserve, Identities, Store, make_plain, manifest_beside};
 use etcd_operator_etcd::db::Db;
 use etcd_operator_node::disk::LOG_RESERVE;
@@ -69,11 +69,31 @@ impl Backup {
         self.end.as_ref().is_some_and(|end| end.is_abandoned)
     }
 
+    /// The first revision of its window.
+    pub(super) fn first_revision(&self) -> Option<i64> {
+        self.end.as_ref().map(|end| end.window.first)
+    }
+
+    /// Writes the plain snapshot of an earlier revision, if its window can restore that.
+    pub(super) async fn unpack_at(
+        &self,
+        revision: i64,
+        keys: &Identities,
+        out: &Path,
+    ) -> Option<()> {
+        let end =
+            self.end.clone().filter(|end| (end.window.first..end.revision).contains(&revision))?;
+        let store = Store::directory(&self.path).ok()?.with_keys(keys.clone());
+        extract_end(&store, &End { revision, ..end }, out, &reserve_beside(out))
+            .await
+            .ok()
+            .map(drop)
+    }
+
     /// Writes the verified plain snapshot `out`, and returns its revision. If a segment is damaged,
     /// that is the last revision before the damage.
     pub(super) async fn unpack(&self, keys: &Identities, out: &Path) -> Result<i64, RecoverError> {
-        let dir = out.parent().unwrap_or(out).to_owned();
-        let space = DiskReserve { dir, percent: 0, bytes: LOG_RESERVE };
+        let space = reserve_beside(out);
         let name = self.path.display().to_string();
         let stated = match &self.end {
             Some(end) => {
@@ -90,4 +110,9 @@ impl Backup {
         let stored = Db::open(out).and_then(|mut db| db.revision());
         Ok(stored.map_err(|source| RecoverError::Unsound { name, source })?.max(stated))
     }
+}
+
+/// etcd may be running on the same disk, and exits if its log cannot grow.
+fn reserve_beside(file: &Path) -> DiskReserve {
+    DiskReserve { dir: file.parent().unwrap_or(file).to_owned(), percent: 0, bytes: LOG_RESERVE }
 }

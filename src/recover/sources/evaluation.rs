@@ -15,6 +15,7 @@ use etcd_operator_plan::sources::{Condition, History, Kind, Others};
 use etcd_operator_salvage::{self as salvage, BackupUse, Input, Report};
 
 use super::backup::Backup;
+use super::lagging::Comparison;
 use super::stable_files::StableFiles;
 use super::{Evaluated, Sources};
 use crate::error::RecoverError;
@@ -97,12 +98,7 @@ impl Run<'_> {
         alone.successor = self.successor_in(&plain);
         let history = match alone.successor {
             Some(_) => History::Successor,
-            None => {
-                let joined = self.salvage(Some(&plain)).await?;
-                alone.relation =
-                    joined.as_ref().and_then(|joined| joined.salvaged.as_ref()?.backup.clone());
-                self.add_if_continued(backup, joined)
-            }
+            None => self.compare(backup, &plain, &mut alone).await?,
         };
         alone.source.history = history;
         alone.source.condition = Condition::Verified;
@@ -124,6 +120,39 @@ impl Run<'_> {
                 && backup.revision.is_some_and(|revision| revision <= best.source.revision)
         });
         !is_surpassed || self.offer.named_backups.contains(&backup.path)
+    }
+
+    /// Compares an unpacked backup with the member's files, and notes the evidence in `alone`.
+    async fn compare(
+        &mut self,
+        backup: &Backup,
+        plain: &Path,
+        alone: &mut Evaluated,
+    ) -> Result<History, RecoverError> {
+        let mut joined = self.salvage(Some(plain)).await?;
+        let mut revised = None;
+        if let Some(report) = joined.as_mut().and_then(|joined| joined.salvaged.as_mut()) {
+            revised = self.compare_earlier(backup, plain, report).await;
+            if let Some(revised) = &revised {
+                report.clone_from(revised);
+            }
+            alone.relation.clone_from(&report.backup);
+        }
+        let history = self.add_if_continued(backup, joined);
+        alone.salvaged = revised.filter(|_| history == History::Current);
+        Ok(history)
+    }
+
+    async fn compare_earlier(
+        &self,
+        backup: &Backup,
+        end: &Path,
+        report: &Report,
+    ) -> Option<Report> {
+        let files = &self.files.as_ref()?.input;
+        let work_dir = tempfile::tempdir_in(&self.sources.work_dir).ok()?;
+        let keys = self.offer.keys;
+        Comparison { files, backup, keys, end, work_dir: work_dir.path() }.revise(report).await
     }
 
     /// Adds the salvage of the member's files with a backup, if they continue that. Returns the history

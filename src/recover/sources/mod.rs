@@ -5,6 +5,7 @@
 
 mod backup;
 mod evaluation;
+mod lagging;
 mod stable_files;
 
 use std::os::unix::fs::PermissionsExt as _;
@@ -83,7 +84,7 @@ pub struct Evaluated {
     pub backup: Option<PathBuf>,
     /// What is wrong with it.
     pub problem: Option<String>,
-    /// The report of the salvage that has produced it.
+    /// The report of the salvage that has produced it, or has shown it to be ahead of the member.
     pub salvaged: Option<Report>,
     /// For a backup alone, what a salvage has seen when it compared it with the member's files.
     pub relation: Option<BackupUse>,

@@ -16,13 +16,23 @@ use crate::wait::until;
 pub const GONE: &str = "--gone=10.0.0.2,10.0.0.3";
 const PAGE_BYTES: usize = 4096;
 
+/// A process that is killed when this is dropped.
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
 /// The node's static pod directory. No test uses that of the machine.
 pub fn static_pods(node: &Node) -> PathBuf {
     node.paths.dir.ancestors().nth(3).unwrap().join("manifests")
 }
 
-/// Starts `recover` with pipes for all three streams.
-pub fn spawn(node: &Node, args: &[&str]) -> Child {
+/// `recover` with the directories of a node.
+pub fn command(node: &Node, args: &[&str]) -> Command {
     let root = |path: &Path| path.ancestors().nth(2).unwrap().to_owned();
     let mut command = Command::new(crate::operator_path());
     command.arg("recover").args(args).args(["--node", &node.name]);
@@ -32,10 +42,17 @@ pub fn spawn(node: &Node, args: &[&str]) -> Child {
         command.arg("--static-pod-path").arg(static_pods(node));
     }
     println!("--- {}: recover {}", node.name, args.join(" "));
+    command
+}
+
+/// Starts `recover` with pipes for all three streams.
+pub fn spawn(node: &Node, args: &[&str]) -> Child {
+    let mut command = command(node, args);
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
 }
 
-fn text_of(output: &Output) -> Result<String, String> {
+/// A command's stdout and stderr, as an error if it failed.
+pub fn text_of(output: &Output) -> Result<String, String> {
     let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     println!("{text}");
     match output.status.code() {
@@ -136,15 +153,20 @@ pub fn damage(file: &Path) {
     Db::open(file).unwrap().verify().unwrap_err();
 }
 
-/// Takes a backup of a member into a directory, and returns that.
-pub fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> String {
+/// `snapshot save` of a member into a directory.
+pub fn save_command(node: &Node, dir: &Path) -> Command {
     fs::create_dir_all(dir).unwrap();
     let mut command = Command::new(crate::operator_path());
-    command.args(["snapshot", "save", "--endpoint", &node.client()]).arg(dir).args(flags);
+    command.args(["snapshot", "save", "--endpoint", &node.client()]).arg(dir);
     for (flag, file) in [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
     {
         command.arg(flag).arg(node.paths.pki().join(file));
     }
-    text_of(&command.output().unwrap()).unwrap();
+    command
+}
+
+/// Takes a backup of a member into a directory, and returns that.
+pub fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> String {
+    text_of(&save_command(node, dir).args(flags).output().unwrap()).unwrap();
     dir.display().to_string()
 }

@@ -1,5 +1,6 @@
 //! `etcd-operator recover` on the data of real etcd members.
 
+mod control_plane;
 mod guided;
 mod harness;
 mod inspect;

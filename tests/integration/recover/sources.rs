@@ -1,15 +1,17 @@
 //! Which data a recovery takes, when members and backups disagree.
 
 use std::fs;
+use std::process::Command;
 
 use etcd_operator_backup::Identities;
 use serde_json::json;
 
 use super::harness::{
-    GONE, assert_refused, back_up, best, count_keys, damage, database, outcome, recover, report,
-    three_members, write_keys,
+    Background, GONE, assert_refused, back_up, best, count_keys, damage, database, outcome,
+    recover, report, save_command, three_members, write_keys,
 };
 use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin};
+use crate::wait::until;
 
 #[test]
 #[ignore = "needs etcd"]
@@ -159,4 +161,47 @@ fn a_backup_from_after_a_recovery_outranks_a_member_that_missed_it() {
     let recovered = outcome(&nodes[1], &["--yes", "--backup", &later, "--recovered-node-is-lost"]);
     assert_eq!(recovered["lineage"], 3);
     assert_eq!(count_keys(&bed, &nodes[1]), 6);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_restored_from_it() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    let dir = node.paths.backups().join("default");
+    let recorder = Background(save_command(&node, &dir).arg("--continuous").spawn().unwrap());
+    let until_listed = |text: &str| {
+        until(text, || {
+            let list =
+                Command::new(crate::operator_path()).args(["snapshot", "list"]).arg(&dir).output();
+            String::from_utf8_lossy(&list.unwrap().stdout).contains(text)
+        });
+    };
+    until_listed("restorable");
+    bed.etcdctl(&node.client(), &["put", "lease", "first"]);
+    let saved = bed.tmp.path().join("saved.db");
+    bed.etcdctl(&node.client(), &["snapshot", "save", saved.to_str().unwrap()]);
+    let lagging = bed.tmp.path().join("lagging");
+    copy_dir(&node.data_dir(), &lagging);
+    bed.etcdctl(&node.client(), &["del", "", "--from-key"]);
+    let put = bed.etcdctl(&node.client(), &["put", "lease", "second"]);
+    let last = &put["header"]["revision"];
+    until_listed(&format!(" to {last})"));
+    drop(recorder);
+    node.power_off();
+
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    fs::rename(lagging, node.data_dir()).unwrap();
+    let planned = outcome(&node, &["--yes", "--dry-run"]);
+    assert_eq!(best(&planned)["name"], "backup default");
+    assert_eq!(best(&planned)["history"], "Current");
+
+    // With the token of the bootstrap, a restore by hand keeps the IDs.
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    let peer = &node.order.etcd.peer_url;
+    let mut restore = Command::new(etcd_bin("etcdutl"));
+    restore.args(["snapshot", "restore"]).arg(saved).arg("--data-dir").arg(node.data_dir());
+    restore.args(["--initial-cluster-token=boot-cp1", "--initial-advertise-peer-urls", peer]);
+    assert!(restore.arg(format!("--initial-cluster=default={peer}")).status().unwrap().success());
+    assert_eq!(best(&outcome(&node, &["--yes", "--dry-run"]))["name"], "cp1's data");
 }

@@ -1,0 +1,89 @@
+//! What `recover` does to the control plane. It runs in a PID namespace of its own, where it sees
+//! only this test's stand-ins for the kubelet and the pods.
+
+use std::fs;
+use std::process::{Command, Stdio};
+
+use serde_json::json;
+
+use super::harness::{Background, command, damage, database, static_pods, text_of, write_keys};
+use crate::keeper::common::{Bed, Node, etcd_bin, port};
+
+/// `start NAME FLAG` starts a process of that name, which reports a SIGTERM.
+const START: &str = r#"start() {
+    read -r < <(exec -a "$1" bash -c \
+        'trap "echo ended $0 $1 >&2; exit" TERM; echo; sleep infinity & wait' "$1" "$2")
+}"#;
+
+/// Runs `recover` after a script that starts the node's processes.
+fn recover_beside(processes: &str, node: &Node, args: &[&str]) -> Result<String, String> {
+    let recover = command(node, args);
+    let mut unshare = Command::new("unshare");
+    unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", "bash", "-c"]);
+    unshare.arg(format!("{START}\n{processes}\n\"$0\" \"$@\""));
+    text_of(&unshare.arg(recover.get_program()).args(recover.get_args()).output().unwrap())
+}
+
+/// An etcd that answers `/readyz` over TLS, in the place of the restarted API server.
+fn ready_server(bed: &Bed, secure_port: u16) -> Background {
+    let url = format!("https://127.0.0.1:{secure_port}");
+    let mut etcd = Command::new(etcd_bin("etcd"));
+    etcd.args(["--auto-tls", "--listen-client-urls", &url, "--advertise-client-urls", &url]);
+    etcd.arg(format!("--listen-peer-urls=http://127.0.0.1:{}", port()));
+    Background(etcd.current_dir(bed.tmp.path()).stderr(Stdio::null()).spawn().unwrap())
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_result() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    write_keys(&bed, &node, 0..20);
+    node.power_off();
+    damage(&database(&node));
+    fs::remove_dir_all(node.data_dir().join("member/wal")).unwrap();
+    node.start_keeper();
+
+    let secure_port = port();
+    let _ready = ready_server(&bed, secure_port);
+    let own = format!("--secure-port={secure_port}");
+    let words = json!(["kube-apiserver", format!("--etcd-servers={}", node.client()), own]);
+    let pods = static_pods(&node);
+    let controller_manager = pods.join("kube-controller-manager.yaml");
+    fs::create_dir(&pods).unwrap();
+    let manifest = json!({"spec": {"containers": [{"command": words}]}});
+    fs::write(pods.join("kube-apiserver.yaml"), manifest.to_string()).unwrap();
+    fs::write(&controller_manager, "{}").unwrap();
+    let without_kubelet = format!(
+        "start kube-apiserver {own}; start kube-apiserver --secure-port={}; \
+         start kube-controller-manager",
+        port()
+    );
+    let all = format!("{without_kubelet}; start kubelet");
+    let flags = ["--yes", "--accept-partial"];
+
+    let refused = recover_beside(&without_kubelet, &node, &flags).unwrap_err();
+    assert!(refused.contains("the kubelet is not running") && !refused.contains("ended kube"));
+    assert_eq!(node.state().recovery, None);
+
+    // A failure that changes no data puts the manifest back. The keeper cannot create this log.
+    fs::create_dir_all(node.paths.recovery().join("etcdutl.log")).unwrap();
+    let failed = recover_beside(&all, &node, &flags).unwrap_err();
+    assert!(failed.contains("old data is still in place") && !failed.contains("ended kube-api"));
+    assert!(controller_manager.exists());
+
+    let recovered = recover_beside(&all, &node, &flags).unwrap();
+    let ended = recovered.lines().filter_map(|line| line.trim_end().strip_prefix("ended "));
+    assert_eq!(
+        Vec::from_iter(ended),
+        ["kube-controller-manager", &format!("kube-apiserver {own}")]
+    );
+    assert!(recovered.contains("The API server on this node serves"));
+    assert!(!controller_manager.exists());
+
+    let again = recover_beside(&all, &node, &flags).unwrap();
+    assert!(again.contains("nothing to recover") && !again.contains("ended kube"));
+    let (_, start) = again.split_once("start it: ").unwrap();
+    assert!(Command::new("sh").args(["-c", start]).status().unwrap().success());
+    assert!(controller_manager.exists());
+}
