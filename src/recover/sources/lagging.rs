@@ -35,6 +35,8 @@ impl Comparison<'_> {
         self.backup.unpack_at(own_revision, self.keys, &earlier).await?;
         let joined = self.salvage(self.files, &earlier)?;
         let relation = match joined.backup.as_ref()? {
+            // The histories may have parted in the later revisions, which were not compared.
+            BackupUse::Continued { .. } if joined.revision > own_revision => return None,
             BackupUse::Continued { .. } if self.may_be_restored_from(&earlier) => return None,
             BackupUse::Continued { .. } | BackupUse::Ahead { .. } => {
                 return self.report_of_end(joined, revision);
@@ -68,9 +70,6 @@ impl Comparison<'_> {
 
     /// The end has every write of the member only if the member's own end is certain.
     fn report_of_end(&self, joined: Report, revision: i64) -> Option<Report> {
-        if joined.revision > revision {
-            return None;
-        }
         let why = "the member's files do not show which write was its last".to_owned();
         Some(Report {
             revision,
