@@ -80,7 +80,8 @@ impl Sandbox {
             .env_clear()
             .env("TZ", "UTC")
             .env("TMPDIR", &self.dir)
-            // Idle threads of Go spin, and many etcds run side by side.
+            // Go spends less CPU with one thread and few garbage collections.
+            .env("GOGC", "400")
             .env("GOMAXPROCS", "1")
             .stdin(Stdio::null())
             .stdout(File::create(&stdout).unwrap())

@@ -12,7 +12,7 @@ pub struct Sequence {
     pub encryption: Encryption,
     /// They follow some first writes, which are recorded. After them all nodes lose power.
     pub events: Vec<Event>,
-    /// The command that a keeper carries out at the end. The others are only dry runs.
+    /// The command that a keeper carries out at the end, if a dry run of it succeeds.
     pub ending: Option<Recovery>,
 }
 
@@ -100,7 +100,7 @@ impl Sequence {
             events.push(event);
         }
         let command = *random.pick(Recovery::VARIANTS.iter().chain(&[Recovery::Bare])).unwrap();
-        Self { seed, members, encryption, events, ending: random.one_in(2).then_some(command) }
+        Self { seed, members, encryption, events, ending: random.one_in(3).then_some(command) }
     }
 }
 

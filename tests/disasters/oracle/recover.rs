@@ -29,12 +29,13 @@ impl Oracle<'_> {
                 Request::new(Recovery::FromSurvivor, survivor.unwrap_or(member), Others::Inspected),
             ]);
         }
-        for request in &requests {
-            self.recover(request, Run::Dry);
-        }
-        let endings = requests.iter().filter(|request| Some(request.command) == ending);
-        if let Some(request) = random.pick(endings) {
-            self.recover(request, Run::WithKeeper);
+        let accepted =
+            Vec::from_iter(requests.iter().filter_map(|request| self.recover(request, Run::Dry)));
+        // Only etcd can tell whether it starts on a damaged log, so such a choice is carried out.
+        let doubtful = accepted.iter().filter(|accepted| self.starts_damaged_log(accepted));
+        let endings = accepted.iter().filter(|accepted| Some(accepted.request.command) == ending);
+        if let Some(chosen) = random.pick(doubtful).or(random.pick(endings)) {
+            self.recover(&chosen.request, Run::WithKeeper);
         }
     }
 
@@ -58,22 +59,29 @@ impl Oracle<'_> {
         };
         let survivor = members.iter().position(|node| node.name == name);
         self.journal.require(survivor.is_some(), Violation::AbandonedHistory, "it is no member");
-        let result = self.started_from(&members[survivor?])?;
-        self.require_between(result, best_intact, self.truth.newest());
+        let node = &members[survivor?];
+        let result = self.started_from(node);
+        self.require_between(node.data.reached, best_intact, self.truth.newest());
         if verdict["complete"] == true {
-            self.require_nothing_given_up(Others::Inspected, Some(result));
+            self.require_nothing_given_up(Others::Inspected, result);
         }
         survivor
     }
 
-    fn recover(&self, asked: &Request, run: Run) {
-        match asked.pursue(self.world, run) {
-            Ok(accepted) => self.judge(asked, &accepted),
+    fn recover(&self, asked: &Request, run: Run) -> Option<Accepted> {
+        let outcome = asked.pursue(self.world, run);
+        match &outcome {
+            Ok(accepted) => self.judge(asked, accepted),
             Err(DeadEnd::Refused) => {
-                self.forbid_refusal(self.anything_left(asked), Violation::NoWorkingStep)
+                self.forbid_refusal(self.anything_left(asked), Violation::NoWorkingStep);
             }
             Err(DeadEnd::UnknownUsage) => {}
         }
+        outcome.ok()
+    }
+
+    fn starts_damaged_log(&self, accepted: &Accepted) -> bool {
+        accepted.starts_member() && !self.world.members[accepted.request.member].data.is_log_intact
     }
 
     /// Judges the request to which the refusals of `asked` have led.
@@ -81,7 +89,9 @@ impl Oracle<'_> {
         let request = &accepted.request;
         self.count_steps(asked, accepted);
         let is_partial = request.consent.contains(ACCEPT_PARTIAL);
-        let has_detour = request.command != asked.command || is_partial || request.to.is_some();
+        let has_detour = request.command != asked.command
+            || request.to != asked.to
+            || is_partial && !asked.consent.contains(ACCEPT_PARTIAL);
         if has_detour && request.member == asked.member {
             self.forbid_refusal(self.answerable(asked), Violation::NeedlessRefusal);
         }
@@ -106,25 +116,24 @@ impl Oracle<'_> {
     }
 
     /// The state that a recovery has served, or that a dry run has announced.
-    fn result_of(&self, Accepted { request, answer, served }: &Accepted) -> Option<StateId> {
-        let node = &self.world.members[request.member];
-        let json = answer.json();
-        let best = json["sources"].as_array().into_iter().flatten().find(|row| row["best"] == true);
+    fn result_of(&self, accepted: &Accepted) -> Option<StateId> {
+        let request = &accepted.request;
         // The revision of a member's data is only a lower bound.
-        let named = best.filter(|row| row["kind"] != "Member").map(|row| &row["revision"]);
-        let mut candidates = match (served, request.command, named) {
-            (Some(served), ..) => self.truth.with_keys_of(served),
-            (None, _, Some(_)) => self.truth.ancestry(self.truth.newest()).collect(),
-            (None, Recovery::Bare | Recovery::FromSurvivor, None) => {
-                return self.started_from(node);
+        let named =
+            accepted.best_source()["revision"].as_i64().filter(|_| !accepted.starts_member());
+        let mut candidates = match &accepted.served {
+            Some(served) => self.truth.with_keys_of(served),
+            None if accepted.starts_member() => {
+                return self.started_from(&self.world.members[request.member]);
             }
-            (None, Recovery::FromSalvage | Recovery::FromSnapshot, None) => return None,
+            None if named.is_some() => self.truth.ancestry(self.truth.newest()).collect(),
+            None => return None,
         };
         if candidates.is_empty() {
             self.journal.violation(Violation::NeverExisted, "etcd serves other keys");
             return None;
         }
-        candidates.retain(|state| named.is_none_or(|named| *named == self.truth.revision(*state)));
+        candidates.retain(|state| named.is_none_or(|named| named == self.truth.revision(*state)));
         let why = "the result, or in a dry run the newest history, has no such revision";
         self.journal.require(!candidates.is_empty(), Violation::WrongRevision, why);
         // Several states may have the same keys, and a recovery changes the revision.
@@ -137,10 +146,10 @@ impl Oracle<'_> {
         candidates.into_iter().max_by_key(|state| (self.truth.includes(newest, *state), *state))
     }
 
-    /// The state of a member whose data a command would start as it is.
+    /// The state of a member whose data a command would start as it is, unless that is damaged.
     fn started_from(&self, node: &Node) -> Option<StateId> {
-        let why = format!("the data of {} is damaged", node.name);
-        self.journal.require(node.data.is_intact(), Violation::DamageUnnoticed, &why);
+        let why = format!("the database of {} is damaged", node.name);
+        self.journal.require(node.data.is_database_intact, Violation::DamageUnnoticed, &why);
         intact_state(node)
     }
 
@@ -175,7 +184,8 @@ impl Oracle<'_> {
     fn given(&self, request: &Request) -> Option<StateId> {
         let inspected = self.world.members.iter().filter(|_| request.others == Others::Inspected);
         let offered = match request.command {
-            Recovery::FromSurvivor | Recovery::FromSnapshot => None,
+            Recovery::FromSnapshot => None,
+            Recovery::FromSurvivor => self.world.members[request.member].data.in_database,
             Recovery::Bare | Recovery::FromSalvage => {
                 self.newest_held(&self.world.members[request.member], &self.world.backups())
             }

@@ -67,6 +67,20 @@ impl Recovery {
     }
 }
 
+impl Accepted {
+    /// The source that the bare command has chosen, and null for the others.
+    pub fn best_source(&self) -> serde_json::Value {
+        let json = self.answer.json();
+        let mut sources = json["sources"].as_array().into_iter().flatten();
+        sources.find(|source| source["best"] == true).cloned().unwrap_or_default()
+    }
+
+    /// Whether etcd is started on the member's data as it is.
+    pub fn starts_member(&self) -> bool {
+        self.request.command == Recovery::FromSurvivor || self.best_source()["kind"] == "Member"
+    }
+}
+
 impl Request {
     pub fn new(command: Recovery, member: usize, others: Others) -> Self {
         Self { command, member, others, consent: BTreeSet::new(), backup: 0, to: None }
