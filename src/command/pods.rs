@@ -1,5 +1,6 @@
 //! Why a pod of the operator is not created, not scheduled or not started.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
@@ -7,7 +8,7 @@ use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::{AGENT, CLUSTER_LABEL};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::ListParams;
+use kube::api::{ListParams, LogParams};
 use kube::{Api, Client, ResourceExt};
 
 use crate::events;
@@ -34,18 +35,20 @@ const START_TIME: Duration = Duration::from_secs(120);
 /// cannot be listed is left out, because the commands that ask also work without that permission.
 pub async fn problems(client: &Client, namespace: &str, cluster: &str) -> Vec<String> {
     let ours = ListParams::default().labels(ALL_PODS);
-    let not_started = ours.clone().fields("status.phase=Pending");
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
     let deployments = Api::<Deployment>::namespaced(client.clone(), namespace);
     let daemon_sets = Api::<DaemonSet>::namespaced(client.clone(), namespace);
     let (pods, deployments, agents) =
-        tokio::join!(pods.list(&not_started), deployments.list(&ours), daemon_sets.get(AGENT));
-    let deployments = deployments.iter().flatten().filter(|it| serves(*it, cluster));
+        tokio::join!(pods.list(&ours), deployments.list(&ours), daemon_sets.get(AGENT));
+    let deployments =
+        deployments.iter().flatten().filter(|deployment| serves(*deployment, cluster));
     let mut problems = Vec::from_iter(deployments.filter_map(of_deployment));
     if let Ok(agents) = agents {
         problems.extend(of_daemon_set(client, &agents).await);
     }
-    let pods = pods.iter().flatten().filter(|it| serves(*it, cluster));
+    let pods = pods.iter().flatten().filter(|pod| serves(*pod, cluster));
+    problems.extend(unreachable_nodes(client, pods.clone()).await);
+    let pods = pods.filter(|pod| is_pending(pod));
     problems.extend(pods.clone().filter_map(|pod| pending(pod, clock::now())));
     for missing in pods.filter_map(MissingImage::of) {
         let node = Api::<Node>::all(client.clone()).get(missing.node).await.ok();
@@ -57,6 +60,90 @@ pub async fn problems(client: &Client, namespace: &str, cluster: &str) -> Vec<St
     problems
 }
 
+/// The [`problems`], or else the state of each controller and agent that is not ready. It is for a
+/// command that has waited in vain, so a pod that is only slow to start counts too.
+pub async fn causes_of_delay(client: &Client, namespace: &str, cluster: &str) -> Vec<String> {
+    let mut causes = problems(client, namespace, cluster).await;
+    if !causes.is_empty() {
+        return causes;
+    }
+    let api = Api::<Pod>::namespaced(client.clone(), namespace);
+    let Ok(pods) = api.list(&ListParams::default().labels(OPERATOR_PODS)).await else {
+        return vec!["the operator's pods cannot be listed".into()];
+    };
+    let mut components = pods.iter().filter_map(|pod| pod.labels().get(COMPONENT_LABEL));
+    if !components.any(|component| component == "controller") {
+        causes.push(format!(
+            "no controller has a pod; see `kubectl -n {namespace} describe deployment \
+             etcd-operator-controller`, and check that kube-controller-manager runs"
+        ));
+    }
+    for pod in pods.iter().filter(|pod| !is_ready(pod)) {
+        let why = why_not_ready(client, namespace, pod).await;
+        causes.push(format!("pod {}: {why}", pod.name_any()));
+    }
+    causes
+}
+
+/// Names each Node whose kubelet no longer reports, and on which one of these pods is not ready.
+pub async fn unreachable_nodes(client: &Client, pods: impl Iterator<Item = &Pod>) -> Vec<String> {
+    let names = BTreeSet::from_iter(pods.filter(|pod| !is_ready(pod)).filter_map(node_of));
+    let nodes = Api::<Node>::all(client.clone());
+    let mut messages = Vec::new();
+    for name in names {
+        if nodes.get(name).await.is_ok_and(|node| is_unreachable(&node)) {
+            messages.push(format!(
+                "Node {name} is NotReady, because its kubelet does not report; if that machine is \
+                 up, run `etcd-operator doctor` on it"
+            ));
+        }
+    }
+    messages
+}
+
+/// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
+/// reports it, and runs pods on the host's network all the same.
+pub fn is_unreachable(node: &Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
+    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
+}
+
+/// The most specific evidence there is: a crashed container's last log line, the kubelet's message,
+/// or the last warning Event.
+pub async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
+    if pod.metadata.deletion_timestamp.is_some() {
+        return "terminating".into();
+    }
+    let container =
+        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();
+    let exit = container.and_then(|container| {
+        [&container.state, &container.last_state]
+            .into_iter()
+            .find_map(|state| state.as_ref()?.terminated.as_ref())
+    });
+    if let Some(exit) = exit {
+        let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
+        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
+        let log = pods.logs(&pod.name_any(), &params).await.ok();
+        let log = log.filter(|line| !line.trim().is_empty());
+        let detail = log.or(exit.message.clone()).or(exit.reason.clone()).unwrap_or_default();
+        return format!("exited with code {}: {}", exit.exit_code, detail.trim());
+    }
+    if let Some(obstacle) = obstacle(pod) {
+        return obstacle;
+    }
+    let waiting = container
+        .and_then(|container| container.state.as_ref()?.waiting.clone())
+        .unwrap_or_default();
+    let message = events::last_warning(client, pod, None).await;
+    let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
+    message.or(waiting.reason).unwrap_or_else(|| fallback.into())
+}
+
+fn is_pending(pod: &Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
+}
+
 fn serves(object: &impl ResourceExt, cluster: &str) -> bool {
     object.labels().get(CLUSTER_LABEL).is_none_or(|name| name == cluster)
 }
@@ -64,7 +151,8 @@ fn serves(object: &impl ResourceExt, cluster: &str) -> bool {
 /// Why the API refuses the pods of a Deployment.
 pub fn of_deployment(deployment: &Deployment) -> Option<String> {
     let mut conditions = deployment.status.as_ref()?.conditions.iter().flatten();
-    let failure = conditions.find(|it| it.type_ == "ReplicaFailure" && it.status == "True")?;
+    let failure = conditions
+        .find(|condition| condition.type_ == "ReplicaFailure" && condition.status == "True")?;
     Some(refused(&format!("Deployment {}", deployment.name_any()), failure.message.as_ref()?))
 }
 
@@ -95,7 +183,8 @@ fn refused(workload: &str, message: &str) -> String {
 /// The scheduler's reason, if it has found no node for the pod.
 pub fn unschedulable(pod: &Pod) -> Option<String> {
     let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    let failed = conditions.find(|it| it.type_ == "PodScheduled" && it.status == "False")?;
+    let failed = conditions
+        .find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")?;
     let why = failed.message.as_ref().or(failed.reason.as_ref())?;
     Some(format!("pod {} cannot be scheduled: {why}", pod.name_any()))
 }
@@ -131,9 +220,7 @@ fn is_new(pod: &Pod, now: Timestamp) -> bool {
 
 /// Whether the pod does not run yet, and nothing is wrong with that.
 pub fn is_starting(pod: &Pod, now: Timestamp) -> bool {
-    pod.status.as_ref().is_some_and(|status| status.phase.as_deref() == Some("Pending"))
-        && pod.metadata.deletion_timestamp.is_none()
-        && pending(pod, now).is_none()
+    is_pending(pod) && pod.metadata.deletion_timestamp.is_none() && pending(pod, now).is_none()
 }
 
 /// Whether the pod has the condition Ready. It loses that also when its node stops reporting.

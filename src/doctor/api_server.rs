@@ -1,27 +1,30 @@
 //! Calls etcd as this machine's API server does: at its endpoints, with its CA and its certificate.
+//! If that works, it checks that the API server has a process.
 
 use std::io;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
+use etcd_operator_node::control_plane::Process;
 use etcd_operator_plan::EtcdHealth;
-use etcd_operator_plan::diagnosis::{Facts, Listing, Node};
+use etcd_operator_plan::diagnosis::{ApiServerFault, Facts, Listing, Node};
 use futures::future::join_all;
 
 use crate::access::{Access, as_client, is_rejection};
 use crate::cluster::brief;
-use crate::local::{Machine, Program};
+use crate::local::{Machine, Program, STOPPED_PODS};
+use crate::logs;
 
 pub(crate) const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 
-/// The flag that keeps the API server from an etcd that serves, and the error.
-pub(crate) async fn failure(
+/// What keeps the API server from using an etcd that serves.
+pub(crate) async fn fault(
     machine: &Machine,
     access: &Access,
     facts: &Facts,
     node: &Node,
-) -> Option<(&'static str, String)> {
+) -> Option<ApiServerFault> {
     let is_own_healthy = facts.members.iter().map(|member| &member.listed).any(|listed| {
         Some(listed.id) == node.member
             && !listed.is_learner
@@ -34,11 +37,30 @@ pub(crate) async fn failure(
     }
     let server = machine.api_server.as_ref()?;
     // An API server without etcd soon exits, and its files are then no longer found through `/proc`.
-    if server.process.is_some_and(|id| !machine.path(format!("/proc/{id}/root")).exists()) {
-        let pod = machine.static_pod("kube-apiserver.yaml").ok()??;
-        return dial(&pod, access.timeout).await;
+    let has_exited =
+        server.process.is_some_and(|id| !machine.path(format!("/proc/{id}/root")).exists());
+    let pods = machine.pods_of("kube-apiserver");
+    let server = if has_exited { pods.first()? } else { server };
+    match dial(server, access.timeout).await {
+        Some((flag, error)) => Some(ApiServerFault::CannotConnect { flag, error }),
+        None => not_running(machine, pods.first()?),
     }
-    dial(server, access.timeout).await
+}
+
+fn not_running(machine: &Machine, pod: &Program) -> Option<ApiServerFault> {
+    let processes = machine.processes().own;
+    // If the first process is hidden from this command, then the API server's may be too.
+    let sees_all = processes.iter().any(|process| process.id == 1);
+    let is_api_server = |process: &Process| {
+        let has_its_flag = process.arguments().get("etcd-servers").is_some();
+        (process.is("kube-apiserver") || has_its_flag) && !process.has_own_network()
+    };
+    // A pod that a repair has stopped is part of the finding RepairUnfinished.
+    if !sees_all || processes.iter().any(is_api_server) || pod.origin.starts_with(STOPPED_PODS) {
+        return None;
+    }
+    let last_error = logs::of_pod(machine, pod).and_then(|log| logs::last_kubernetes_error(&log));
+    Some(ApiServerFault::NotRunning { manifest: pod.origin.clone(), last_error })
 }
 
 /// One endpoint that works is enough, because the list may name former and future members.

@@ -2,7 +2,8 @@
 //!
 //! `local` finds the etcd on this machine, with `unit` and `config`. `containers` finds
 //! one whose container has stopped, and `access` the endpoints and credentials.
-//! `cluster`, `peers` and `data` observe the members, and `node`, `faults` and `logs` the machine.
+//! `cluster`, `peers` and `data` observe the members, and `node` the machine, with `faults`, `logs`,
+//! `disks`, `api_server` and `kubelet`.
 //! `repair` takes the steps of `--fix`, and `salvage` brings back the only member of kubeadm.
 
 mod access;
@@ -11,7 +12,9 @@ mod cluster;
 mod config;
 mod containers;
 mod data;
+mod disks;
 mod faults;
+mod kubelet;
 mod local;
 mod logs;
 mod node;
@@ -116,7 +119,8 @@ impl Doctor {
         let databases = now.space.databases;
         let full = now.space.full;
         now.space = etcd_operator_plan::Space { databases, full, ..before.space };
-        now.node = before.node.map(|node| Node { disk: self.local().and_then(node::disk), ..node });
+        let disk = self.local().and_then(|local| disks::of_data(&self.machine, local));
+        now.node = before.node.map(|node| Node { disk, ..node });
         now
     }
 

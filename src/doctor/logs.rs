@@ -1,4 +1,4 @@
-//! Reads the end of etcd's log, wherever it is kept.
+//! Reads the end of the log of etcd or of the API server, wherever it is kept.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -9,35 +9,67 @@ use etcd_operator_etcd::log::MAX_MESSAGE;
 use etcd_operator_types::Timestamp;
 use serde_json::Value;
 
-use crate::local::{Local, Machine, Runner, children};
+use crate::local::{Local, Machine, Program, Runner, children};
 
+/// Where the container runtime writes the output of pods.
+pub(crate) const POD_LOGS: &str = "/var/log/pods";
 const TAIL_BYTES: u64 = 4 << 20;
 
 /// The last lines, without what the container runtime adds to them. It is empty if none are found.
 pub(crate) fn tail(machine: &Machine, local: &Local) -> String {
     let outputs = local.program.list("log-outputs");
     let own = outputs.iter().find_map(|path| read(&local.program.resolve(path.as_ref()).path));
-    let of_pod = |pod: String| {
-        let text = read(&newest_log(machine, &pod)?)?;
-        // A line of the runtime is `TIME STREAM FLAG TEXT`.
-        Some(Vec::from_iter(text.lines().filter_map(|line| line.splitn(4, ' ').nth(3))).join("\n"))
-    };
     let found = own.or_else(|| match &local.runner {
-        Runner::Kubelet(_) => of_pod("_etcd-".into()),
-        Runner::Keeper(dir) => of_pod(format!("_etcd-{}-", dir.file_name()?.display())),
+        Runner::Kubelet(manifest) => of_pod(machine, &machine.pod_in(manifest).ok()??),
+        Runner::Keeper(dir) => {
+            of_container(machine, &format!("etcd-{}", dir.file_name()?.display()), "etcd")
+        }
         Runner::Unit(name) => journal(machine, name),
         Runner::Other => None,
     });
     found.unwrap_or_default()
 }
 
-fn newest_log(machine: &Machine, pod: &str) -> Option<PathBuf> {
+/// The last lines of a static pod's latest run.
+pub(crate) fn of_pod(machine: &Machine, pod: &Program) -> Option<String> {
+    let container = pod.container_name()?;
+    of_container(machine, pod.pod_name().unwrap_or(container), container)
+}
+
+fn of_container(machine: &Machine, pod: &str, container: &str) -> Option<String> {
+    // A static pod's directory is `NAMESPACE_POD-NODE_UID`.
+    let infix = format!("_{pod}-");
     let is_wanted =
-        |dir: &PathBuf| dir.file_name().is_some_and(|it| it.to_string_lossy().contains(pod));
-    let pods = children(&machine.path("/var/log/pods")).into_iter().filter(is_wanted);
-    let logs = pods.flat_map(|dir| children(&dir.join("etcd")));
-    let logs = logs.filter(|file| file.extension().is_some_and(|it| it == "log"));
-    logs.max_by_key(|file| file.metadata().and_then(|it| it.modified()).ok())
+        |dir: &PathBuf| dir.file_name().is_some_and(|name| name.to_string_lossy().contains(&infix));
+    let pods = children(&machine.path(POD_LOGS)).into_iter().filter(is_wanted);
+    let logs = pods.flat_map(|dir| children(&dir.join(container)));
+    let logs = logs.filter(|file| file.extension().is_some_and(|suffix| suffix == "log"));
+    let newest = logs.max_by_key(|file| file.metadata().and_then(|file| file.modified()).ok())?;
+    let text = read(&newest)?;
+    // A line of the runtime is `TIME STREAM FLAG TEXT`.
+    Some(Vec::from_iter(text.lines().filter_map(|line| line.splitn(4, ' ').nth(3))).join("\n"))
+}
+
+/// The last error of a Kubernetes program, in its text or its JSON format.
+pub(crate) fn last_kubernetes_error(log: &str) -> Option<String> {
+    let error_in = |line: &str| {
+        if let Ok(entry) = serde_json::from_str::<Value>(line) {
+            // Only informational entries have a verbosity, and only those of etcd's client a level.
+            let is_error = entry.get("v").is_none() && entry.get("level").is_none();
+            let text = entry.get("err").or(entry.get("msg")).filter(|_| is_error)?;
+            return Some(text.as_str()?.trim().to_owned());
+        }
+        if ["Error: ", "panic: ", "fatal error: ", "exec "]
+            .iter()
+            .any(|start| line.starts_with(start))
+        {
+            return Some(line.to_owned());
+        }
+        // An error or a fatal error is `E1231 TIME THREAD FILE:LINE] TEXT`, or the same with `F`.
+        let (header, text) = line.strip_prefix(['E', 'F'])?.split_once("] ")?;
+        header.starts_with(|first: char| first.is_ascii_digit()).then(|| text.to_owned())
+    };
+    Some(log.lines().rev().find_map(error_in)?.chars().take(MAX_MESSAGE).collect())
 }
 
 fn journal(machine: &Machine, unit: &str) -> Option<String> {
@@ -60,7 +92,8 @@ pub(crate) fn read(path: &Path) -> Option<String> {
 
 /// What etcd has written since its last start.
 pub(crate) fn last_run(log: &str) -> &str {
-    let starts = ["\"msg\":\"Running: \"", "etcdmain: etcd Version: "].map(|it| log.rfind(it));
+    let starts =
+        ["\"msg\":\"Running: \"", "etcdmain: etcd Version: "].map(|start| log.rfind(start));
     starts.into_iter().flatten().max().and_then(|start| log.get(start..)).unwrap_or(log)
 }
 
@@ -85,7 +118,8 @@ pub(crate) fn elections(log: &str, now: Timestamp) -> u64 {
         let time = entry.get("ts").and_then(Value::as_str).and_then(Timestamp::parse);
         time.is_some_and(|time| now.since(time) < Duration::from_secs(3600))
     };
-    let changes =
-        log.lines().filter(|it| it.contains(" elected leader ") || it.contains(" changed leader "));
+    let changes = log
+        .lines()
+        .filter(|line| line.contains(" elected leader ") || line.contains(" changed leader "));
     changes.filter(is_recent).count() as u64
 }

@@ -11,17 +11,16 @@ use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::host::has_address;
 use etcd_operator_node::{files, order};
 use etcd_operator_pki::validity;
-use etcd_operator_plan::diagnosis::{
-    Answer, Certificate, Disk, Facts, Listing, Node, Signer, Starter,
-};
+use etcd_operator_plan::diagnosis::{Answer, Certificate, Facts, Listing, Node, Signer, Starter};
 use etcd_operator_tls::expiries;
 use etcd_operator_types::{Timestamp, url};
 
 use crate::access::as_peer;
 use crate::cluster::{Cluster, brief};
+use crate::kubelet::Kubelet;
 use crate::local::{File, Local, Machine, Runner, STATIC_PODS, children};
 use crate::peers::{self, is_here};
-use crate::{api_server, faults, logs};
+use crate::{api_server, disks, faults, logs};
 
 /// The flags that name certificates, each with the name under which kubeadm renews it. A CA has none.
 const OF_ETCD: [(&str, Option<&str>); 4] = [
@@ -51,6 +50,8 @@ pub(crate) async fn examine(
         has_etcd: local.is_some(),
         nodes_in_containers: machine.nodes_in_containers.clone(),
         unread_certificates,
+        // With `--endpoints`, the user has said which etcd is meant.
+        stray: machine.stray.clone().filter(|_| cluster.access.is_local),
         has_kubelet: machine.has_kubelet,
         has_log: !log.is_empty(),
         copies: manifest_copies(machine),
@@ -59,17 +60,25 @@ pub(crate) async fn examine(
         ..local.map(|local| describe(machine, local, facts)).unwrap_or_default()
     };
     faults::add(machine, facts, &log, &mut node);
-    node.api_server_failure = api_server::failure(machine, &cluster.access, facts, &node).await;
-    let retention = local.and_then(|it| it.program.get("auto-compaction-retention"));
-    facts.is_compacted_regularly |= retention.is_some_and(|it| it != "0");
-    let mut peer_urls = facts.members.iter().flat_map(|it| &it.listed.peer_urls);
-    let is_on_loopback = peer_urls.all(|it| url::is_loopback(it));
-    let own = facts.members.iter_mut().find(|it| Some(it.listed.id) == node.member);
+    node.api_server_fault = api_server::fault(machine, &cluster.access, facts, &node).await;
+    if let Some(kubelet) = Kubelet::find(machine).filter(|_| cluster.access.is_local) {
+        node.kubelet_faults.extend(kubelet.other_name());
+        // While etcd or the API server is down, a correct address may be silent too.
+        if facts.listing == Listing::Linearizable && node.api_server_fault.is_none() {
+            node.kubelet_faults.extend(kubelet.unreachable_server(cluster.access.timeout).await);
+        }
+    }
+    let retention = local.and_then(|local| local.program.get("auto-compaction-retention"));
+    facts.is_compacted_regularly |= retention.is_some_and(|retention| retention != "0");
+    let mut peer_urls = facts.members.iter().flat_map(|member| &member.listed.peer_urls);
+    let is_on_loopback = peer_urls.all(|url| url::is_loopback(url));
+    let own = facts.members.iter_mut().find(|member| Some(member.listed.id) == node.member);
     if let Some((local, own)) = local.zip(own) {
         own.elections_per_hour = own.elections_per_hour.max(logs::elections(&log, facts.now));
+        node.missing_address = missing_address(machine, &own.listed.peer_urls);
         node.moved_to = moved_to(local, &own.listed.peer_urls);
         let actual = actual_peer_url(machine, cluster, local, &own.listed.peer_urls).await;
-        node.actual_peer_url = actual.filter(|it| is_on_loopback || !url::is_loopback(it));
+        node.actual_peer_url = actual.filter(|url| is_on_loopback || !url::is_loopback(url));
         node.unloaded_ca = own.started.and_then(|started| unloaded_ca(local, started));
         if cluster.access.is_local && cluster.client_of(own.listed.id).is_some() {
             node.client_url_error = client_url_error(cluster, local).await;
@@ -87,19 +96,26 @@ fn describe(machine: &Machine, local: &Local, facts: &Facts) -> Node {
     let mut peer_urls = etcd.list("initial-advertise-peer-urls");
     peer_urls.extend(peer_urls.is_empty().then(|| "http://localhost:2380".to_owned()));
     // A member without data is known by its peer URL.
-    let mut listed = facts.members.iter().map(|it| &it.listed);
-    let listed = listed.find(|it| it.peer_urls.iter().any(|url| peer_urls.contains(url)));
-    let logged = || wal::history(&etcd.wal_dir()).ok()?.voters.iter().map(|it| it.len()).max();
+    let mut listed = facts.members.iter().map(|member| &member.listed);
+    let listed = listed.find(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url)));
+    let logged =
+        || wal::history(&etcd.wal_dir()).ok()?.voters.iter().map(|voters| voters.len()).max();
     // Reading the log takes a moment, and a list with a quorum is better.
     let logged = if facts.listing == Listing::Linearizable { None } else { logged() };
-    let of_manifest =
-        || machine.data_dir_of_manifest().filter(|_| matches!(local.runner, Runner::Kubelet(_)));
+    let of_manifest = || {
+        let Runner::Kubelet(manifest) = &local.runner else { return None };
+        Some(machine.pod_in(manifest).ok()??.data_dir().shown)
+    };
     Node {
-        member: local.owner.map(|it| it.member).or(listed.map(|it| it.id)),
+        member: local.owner.map(|owner| owner.member).or(listed.map(|listed| listed.id)),
         configured: (etcd.name(), peer_urls),
         origin: etcd.origin.clone(),
         starter: match &local.runner {
-            Runner::Kubelet(_) if machine.is_kubeadms => Starter::Kubeadm,
+            Runner::Kubelet(manifest)
+                if machine.is_kubeadms && manifest.ends_with("/etcd.yaml") =>
+            {
+                Starter::Kubeadm
+            }
             Runner::Kubelet(manifest) => Starter::Kubelet(manifest.clone()),
             Runner::Keeper(dir) => keeper(dir),
             Runner::Unit(name) => Starter::Unit((*name).into()),
@@ -108,10 +124,11 @@ fn describe(machine: &Machine, local: &Local, facts: &Facts) -> Node {
         process: etcd.process,
         directories: (
             of_manifest().unwrap_or_else(|| etcd.data_dir().shown),
-            etcd.file("wal-dir").map(|it| it.shown),
+            etcd.file("wal-dir").map(|dir| dir.shown),
         ),
         stored_members: local.stored_members.len().max(logged.unwrap_or(0)),
-        disk: disk(local),
+        disk: disks::of_data(machine, local),
+        other_disks: disks::others(machine, local),
         ..Node::default()
     }
 }
@@ -124,15 +141,16 @@ fn keeper(dir: &Path) -> Starter {
         ("namespace", name(dir.parent()), "kube-system"),
     ];
     let flags = named.into_iter().filter_map(|(flag, value, default)| {
-        Some(format!(" --{flag} {}", value.filter(|it| it != default)?))
+        Some(format!(" --{flag} {}", value.filter(|value| value != default)?))
     });
     let paths = Paths::of(dir.into(), dir.into());
     let state = files::read::<State>(&paths.state()).ok().flatten().unwrap_or_default();
     let order = order::load(&paths.order(), &state).order;
-    let own = order.as_ref().map(|it| it.etcd.client_url.clone());
-    let all = state.known_endpoints.into_iter().chain(order.into_iter().flat_map(|it| it.peers));
+    let own = order.as_ref().map(|order| order.etcd.client_url.clone());
+    let all =
+        state.known_endpoints.into_iter().chain(order.into_iter().flat_map(|order| order.peers));
     let others = BTreeSet::from_iter(
-        all.filter(|it| Some(it) != own.as_ref()).map(|it| url::authority(&it)),
+        all.filter(|url| Some(url) != own.as_ref()).map(|url| url::authority(&url)),
     );
     Starter::Keeper { flags: flags.collect(), others: others.into_iter().collect() }
 }
@@ -141,11 +159,12 @@ pub(crate) fn usage(local: &Local) -> Option<Usage> {
     Usage::of_file(&local.program.database()).ok()
 }
 
-pub(crate) fn disk(local: &Local) -> Option<Disk> {
-    let dir = local.program.data_dir();
-    let found = rustix::fs::statvfs(&dir.path).ok()?;
-    let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-    Some(Disk { path: dir.shown, free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
+/// The IP of a member's first peer URL, if the machine has none of those that it is listed with.
+fn missing_address(machine: &Machine, peer_urls: &[String]) -> Option<IpAddr> {
+    let ips = peer_urls.iter().map(|url| Some(url::address(url)?.ip()));
+    let ips: Vec<IpAddr> = ips.collect::<Option<_>>()?;
+    let is_missing = !machine.is_in_other_network() && !ips.iter().copied().any(has_address);
+    ips.first().copied().filter(|_| is_missing)
 }
 
 /// Returns the files from which no certificate can be read.
@@ -212,15 +231,18 @@ fn unloaded_ca(local: &Local, started: Timestamp) -> Option<String> {
     let is_newer = |file: &File| {
         let validity = std::fs::read_to_string(&file.path).ok().and_then(|pem| validity(&pem));
         // The kernel's start times are exact only to a few seconds.
-        validity.is_some_and(|it| Timestamp::from_seconds(it.start - 2) > started)
+        validity.is_some_and(|valid| Timestamp::from_seconds(valid.start - 2) > started)
     };
-    files.find(is_newer).filter(|_| !matches!(local.runner, Runner::Keeper(_))).map(|it| it.shown)
+    files
+        .find(is_newer)
+        .filter(|_| !matches!(local.runner, Runner::Keeper(_)))
+        .map(|file| file.shown)
 }
 
 fn manifest_copies(machine: &Machine) -> Vec<(String, String)> {
     let name = |path: &Path| path.file_name().unwrap_or_default().display().to_string();
-    let ours = machine.clusters().into_iter().map(|it| {
-        (it.dir.parent().map(name).unwrap_or_default(), format!("etcd-{}", name(&it.dir)))
+    let ours = machine.clusters().into_iter().map(|paths| {
+        (paths.dir.parent().map(name).unwrap_or_default(), format!("etcd-{}", name(&paths.dir)))
     });
     let kubeadms = ["etcd", "kube-apiserver"].map(|pod| ("kube-system".to_owned(), pod.to_owned()));
     let mut all = Vec::new();

@@ -15,9 +15,10 @@ pub(crate) enum KubectlError {
     Client(#[from] ClientError),
     #[error(
         "the Kubernetes API at {url} is unreachable: {why}\nCheck that --context selects the right \
-         cluster. If etcd has lost quorum, run as root on a control-plane node:\n  \
-         /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper recover inspect --namespace \
-         {namespace} --cluster {cluster}\nSee {QUORUM_LOST}"
+         cluster. To find the cause, run as root on a control-plane node:\n  etcd-operator doctor\n\
+         If it says that etcd has lost quorum for good (see {QUORUM_LOST}):\n  etcd-operator \
+         recover\nA member's node has that program as \
+         /var/lib/etcd-operator/{namespace}/{cluster}/bin/keeper"
     )]
     Unreachable { url: String, why: String, namespace: String, cluster: String },
     #[error("the Kubernetes API at {url} is unreachable: {why}")]

@@ -282,11 +282,12 @@ pub(crate) mod tests {
         let error = session(&url).await.cluster().await.unwrap_err().to_string();
         let expected = format!(
             "the Kubernetes API at {url} is unreachable: Connection refused (os error 111)
-Check that --context selects the right cluster. If etcd has lost quorum, run as root on a \
+Check that --context selects the right cluster. To find the cause, run as root on a \
 control-plane node:
-  /var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper recover inspect --namespace kube-system \
-  --cluster kube-etcd
-See docs/runbooks/quorum-lost.md"
+  etcd-operator doctor
+If it says that etcd has lost quorum for good (see docs/runbooks/quorum-lost.md):
+  etcd-operator recover
+A member's node has that program as /var/lib/etcd-operator/kube-system/kube-etcd/bin/keeper"
         );
         assert_eq!(error, expected);
     }

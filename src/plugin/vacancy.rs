@@ -58,7 +58,12 @@ async fn controllers(session: &Session) -> String {
     match (running.map(Pod::name_any), all.first().map(Pod::name_any)) {
         (Some(pod), _) => format!("A controller is running; see `{kubectl} logs {pod}`"),
         (None, Some(pod)) => {
-            format!("No controller is running; see `{kubectl} describe pod {pod}`")
+            let nodes = pods::unreachable_nodes(&session.client(), all.iter()).await;
+            if nodes.is_empty() {
+                format!("No controller is running; see `{kubectl} describe pod {pod}`")
+            } else {
+                format!("No controller is running: {}", nodes.join(". "))
+            }
         }
         (None, None) => format!(
             "No controller has a pod; see `{kubectl} describe deployment etcd-operator-controller`"

@@ -42,11 +42,15 @@ use watch::Watch;
 const LIST_MEMBERS_EVERY: Duration = Duration::from_secs(1);
 /// How often the operator's pods are checked.
 const LIST_PODS_EVERY: Duration = Duration::from_secs(5);
+/// How long the pods are examined after a timeout. The API may be down.
+const FIND_CAUSES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Runs the command.
 #[must_use]
 pub fn main(args: PivotArgs) -> ExitCode {
-    runtime::command("etcd-operator pivot", async { run(args).await.map(|it| it.exit_code()) })
+    runtime::command("etcd-operator pivot", async {
+        run(args).await.map(|outcome| outcome.exit_code())
+    })
 }
 
 async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
@@ -86,12 +90,18 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         reporter.show_checks(&cluster::checks(&members, &args.name).await?);
         cluster::delete_after_check(&api, &members, &args.name).await?;
     }
-    let outcome = match outcome {
+    let mut outcome = match outcome {
         Outcome::TimedOutBootMember { waiting_for } if !args.check && !args.abort => {
             cluster::hold(&api, &args.name, waiting_for).await
         }
         outcome => outcome,
     };
+    if let Some(status) = outcome.waiting_for() {
+        let client = servers.client();
+        let causes = pods::causes_of_delay(&client, &args.namespace, &args.name);
+        let causes = clock::within(FIND_CAUSES_WITHIN, causes).await.unwrap_or_default();
+        status.extend(causes.iter().map(|cause| format!("\n  - {cause}")));
+    }
     reporter.finish(&outcome);
     Ok(outcome)
 }

@@ -37,6 +37,18 @@ impl Outcome {
         self.describe().0
     }
 
+    /// The last status, if this is a timeout.
+    pub(super) fn waiting_for(&mut self) -> Option<&mut String> {
+        match self {
+            Self::TimedOutBootMember { waiting_for }
+            | Self::TimedOutBootStopped { waiting_for }
+            | Self::TimedOutUnknown { waiting_for, .. } => Some(waiting_for),
+            Self::Done { .. } | Self::Blocked { .. } | Self::Refused { .. } | Self::Interrupted => {
+                None
+            }
+        }
+    }
+
     /// The exit code, the name in JSON, and the words in the last line of text.
     pub(super) fn describe(&self) -> (u8, &'static str, &'static str) {
         match self {
@@ -64,7 +76,7 @@ pub(super) struct OutcomeTracker {
 impl OutcomeTracker {
     pub(super) fn new(goal: Goal, generation: i64) -> Self {
         let waiting_for =
-            "the controller has not reconciled the EtcdCluster; check that it is running"
+            "the controller has not reconciled the EtcdCluster; see `kubectl etcd status`"
                 .to_owned();
         Self { goal, generation, block: BlockTimer::default(), boot_stopped: false, waiting_for }
     }

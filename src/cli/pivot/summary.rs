@@ -53,8 +53,9 @@ fn message(args: &PivotArgs, outcome: &Outcome) -> Vec<String> {
     let patch = r#"{"spec":{"selfHosted":{"holdBootRemoval":true}}}"#;
     let hold = format!("  kubectl patch {object} --type=merge -p '{patch}'");
     let sentence = |text: &str| format!("{}.", text.trim_end_matches('.'));
-    let timed_out =
-        |what: &str, status: &str| vec![what.to_owned(), format!("Last status: {status}")];
+    let timed_out = |what: &str, status: &str| {
+        Vec::from_iter(format!("{what}\nLast status: {status}").lines().map(str::to_owned))
+    };
     match outcome {
         Outcome::Done { what } => vec![sentence(what)],
         // A check deletes its EtcdCluster, so nothing continues.

@@ -2,6 +2,8 @@
 //! would start them.
 
 mod program;
+mod static_pods;
+mod stray;
 
 use std::collections::BTreeMap;
 use std::os::fd::AsFd as _;
@@ -16,9 +18,9 @@ pub(crate) use etcd_operator_node::control_plane::{STATIC_PODS, children};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{Arguments, Manifest};
 use etcd_operator_node::render::{self, InitialCheck, Start};
+use etcd_operator_plan::diagnosis::Stray;
 use etcd_operator_types::{EtcdVersion, url};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use serde_json::Value;
 
 use self::program::CLIENT_PORT;
 pub(crate) use self::program::{File, Program};
@@ -29,7 +31,6 @@ const OPERATOR_ROOT: &str = "/var/lib/etcd-operator";
 pub(crate) const STOPPED_PODS: &str = "/etc/kubernetes/stopped-by-doctor";
 pub(crate) const CONTROL_PLANE: [&str; 4] =
     ["etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler"];
-const RKE2_PODS: &str = "/var/lib/rancher/rke2/agent/pod-manifests";
 /// kubespray may run a second etcd for Events.
 const UNITS: [&str; 2] = ["etcd", "etcd-events"];
 /// The units of k3s and RKE2, each with the configuration file that it writes for etcd.
@@ -43,7 +44,9 @@ pub(crate) struct Machine {
     root: PathBuf,
     pub(crate) etcd: Option<Local>,
     pub(crate) api_server: Option<Program>,
-    /// Why kubeadm's `etcd.yaml` cannot be read, if it exists.
+    /// Set if `etcd` runs in the place of a configured one.
+    pub(crate) stray: Option<Stray>,
+    /// Why etcd's manifest cannot be read, if it exists.
     pub(crate) unreadable: Option<String>,
     /// Whether kubeadm has set up this node's etcd, and so its certificates.
     pub(crate) is_kubeadms: bool,
@@ -75,11 +78,6 @@ pub(crate) enum Runner {
     Other,
 }
 
-/// A static pod manifest that cannot be read.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}: {1}")]
-pub(crate) struct BadManifest(String, #[source] etcd_operator_node::kubeadm::ManifestError);
-
 impl Machine {
     /// Of several etcds it takes the one with this client port, and prefers one that is running.
     pub(crate) fn inspect(root: &Path, port: Option<u16>) -> Self {
@@ -87,6 +85,7 @@ impl Machine {
             root: root.to_owned(),
             etcd: None,
             api_server: None,
+            stray: None,
             unreadable: None,
             is_kubeadms: false,
             has_kubelet: false,
@@ -94,24 +93,21 @@ impl Machine {
         };
         let Processes { own: processes, nodes_in_containers } = machine.processes();
         machine.nodes_in_containers = nodes_in_containers;
-        let kubeadms = machine.static_pod("etcd.yaml");
+        let pods = machine.pods_of("etcd");
         let named = |name: &'static str| processes.iter().filter(move |process| process.is(name));
         machine.has_kubelet = named("kubelet").next().is_some();
         // An API server in a network of its own is that of a hosted cluster.
         let api_server = named("kube-apiserver").find(|process| !process.has_own_network());
         machine.api_server = api_server
             .map(Program::of)
-            .or_else(|| machine.static_pod("kube-apiserver.yaml").ok()?);
-        let kubeadms =
-            kubeadms.unwrap_or_else(|why| machine.unreadable.replace(why.to_string()).and(None));
-        let manifest = kubeadms.as_ref().and_then(|etcd| etcd.pod.as_ref());
+            .or_else(|| machine.pods_of("kube-apiserver").into_iter().next());
+        machine.unreadable = machine.unreadable_etcd_manifest().map(|why| why.to_string());
+        let manifest = pods.first().and_then(|etcd| etcd.pod.as_ref());
         machine.is_kubeadms = manifest.is_some_and(Manifest::is_kubeadms);
-        let has_stand_in = manifest.is_some_and(Manifest::is_stand_in);
 
         let units =
             UNITS.into_iter().filter_map(|name| Some((machine.unit(name)?, Runner::Unit(name))));
         let units = Vec::from_iter(units);
-        let of_manifest = kubeadms.as_ref().map(|etcd| etcd.origin.clone());
         let runner = |process: &Process| match processes
             .iter()
             .find(|other| Some(other.id) == process.parent)
@@ -126,7 +122,7 @@ impl Machine {
                     ["name", "data-dir"].into_iter().all(|flag| pod.get(flag) == etcd.get(flag))
                 };
                 match (
-                    kubeadms.as_ref().filter(is_its),
+                    pods.iter().find(is_its),
                     units.iter().find(|(unit, _)| unit.data_dir().shown == dir),
                 ) {
                     (Some(pod), _) => Runner::Kubelet(pod.origin.clone()),
@@ -154,18 +150,30 @@ impl Machine {
         let mut all = Vec::from_iter(embedded);
         all.extend(running.map(|process| (Program::of(process), runner(process))));
         let ours = machine.clusters();
-        let adopted = ours.iter().find(|paths| has_stand_in && paths.kubeadm_flag().exists());
-        let keeper = adopted.map(|paths| Runner::Keeper(paths.dir.clone()));
-        all.extend(kubeadms.zip(keeper.or(of_manifest.map(Runner::Kubelet))));
+        let adopted = ours.iter().find(|paths| paths.kubeadm_flag().exists());
+        for etcd in pods {
+            let is_stand_in = etcd.pod.as_ref().is_some_and(Manifest::is_stand_in);
+            let runner = match adopted.filter(|_| is_stand_in) {
+                Some(paths) => Runner::Keeper(paths.dir.clone()),
+                None => Runner::Kubelet(etcd.origin.clone()),
+            };
+            all.push((etcd, runner));
+        }
         all.extend(ours.iter().filter_map(|paths| machine.ordered(paths)));
         let of_rancher = RANCHER_UNITS
             .into_iter()
             .filter_map(|(unit, file)| Some((machine.configured_by(file)?, Runner::Unit(unit))));
         all.extend(units.into_iter().chain(of_rancher).filter(|(unit, _)| is_used(unit)));
         let port = port.unwrap_or(CLIENT_PORT);
-        let best =
-            all.into_iter().min_by_key(|(etcd, _)| (!etcd.listens_on(port), !etcd.is_running));
-        machine.etcd = best.map(|(program, runner)| {
+        all.sort_by_key(|(etcd, _)| (!etcd.listens_on(port), !etcd.is_running));
+        // A keeper has verified its data, and a container's ports are not the machine's.
+        if let Some((etcd, Runner::Kubelet(_) | Runner::Unit(_) | Runner::Other)) = all.first()
+            && let Some(process) = processes.iter().find(|process| Some(process.id) == etcd.process)
+            && !process.has_own_network()
+        {
+            machine.stray = stray::find(etcd, &all);
+        }
+        machine.etcd = all.into_iter().next().map(|(program, runner)| {
             let data = wal::classify_shared(&program.data_dir().path).ok();
             let stored = Db::open(&program.database()).and_then(|mut db| db.members());
             let stored_members = match stored {
@@ -272,20 +280,6 @@ impl Machine {
         }
     }
 
-    pub(crate) fn static_pod(&self, name: &str) -> Result<Option<Program>, BadManifest> {
-        let mut files =
-            [STATIC_PODS, STOPPED_PODS, RKE2_PODS].map(|dir| format!("{dir}/{name}")).into_iter();
-        let Some(shown) = files.find(|file| self.path(file).exists()) else { return Ok(None) };
-        let pod =
-            Manifest::read(&self.path(&shown)).map_err(|why| BadManifest(shown.clone(), why))?;
-        let program = |pod| Program {
-            user: user_of(&pod),
-            pod: Some(pod),
-            ..self.program(shown, Arguments::default())
-        };
-        Ok(pod.map(|pod| program(pod).with_config()))
-    }
-
     /// The etcd that a keeper would start, unless that is an adopted one.
     fn ordered(&self, paths: &Paths) -> Option<(Program, Runner)> {
         let order = files::read::<Order>(&paths.order()).ok()??;
@@ -330,10 +324,4 @@ impl Machine {
     pub(crate) fn processes(&self) -> Processes {
         Processes::of_machine(&self.root)
     }
-}
-
-/// The ID of the user that a pod runs as. RKE2's hardened profile sets one.
-fn user_of(pod: &Manifest) -> Option<String> {
-    let of_pod = pod.field("/spec/securityContext/runAsUser");
-    pod.of_container("securityContext/runAsUser").or(of_pod).map(Value::to_string)
 }

@@ -52,7 +52,7 @@ impl File {
 
 impl Program {
     /// Its files are reached through `/proc`, whichever container it runs in.
-    pub(super) fn of(process: &Process) -> Self {
+    pub(crate) fn of(process: &Process) -> Self {
         let program = Self {
             origin: format!("process {}", process.id),
             is_running: true,

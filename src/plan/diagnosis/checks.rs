@@ -6,7 +6,7 @@ use strum::{Display, VariantArray};
 use super::evidence::{Evidence, Missing};
 use super::members::is_out_of_sight;
 use super::{
-    Answer, Facts, Fault, Finding, Listing, Member, Node, Problem, Severity, data, identity,
+    Answer, Disk, Facts, Fault, Finding, Listing, Member, Node, Problem, Severity, data, identity,
 };
 use crate::EtcdHealth;
 
@@ -60,7 +60,9 @@ impl Verdict {
     pub fn of(checks: &[(Check, Outcome)], findings: &[Finding]) -> Self {
         let mut essential = checks.iter().filter(|(check, _)| check.is_essential());
         match essential.all(|(_, outcome)| matches!(outcome, Outcome::Passed(_))) {
-            _ if findings.iter().any(|it| it.severity != Severity::Advice) => Self::Unhealthy,
+            _ if findings.iter().any(|finding| finding.severity != Severity::Advice) => {
+                Self::Unhealthy
+            }
             true => Self::Healthy,
             false => Self::Unknown,
         }
@@ -71,9 +73,9 @@ impl Verdict {
 #[must_use]
 pub fn checks(facts: &Facts, findings: &[Finding]) -> Vec<(Check, Outcome)> {
     // Damage that keeps etcd from running is part of the finding NotRunning.
-    let mut faults = facts.node.iter().flat_map(|it| &it.faults);
-    let is_damaged = faults.any(|it| matches!(it, Fault::Damaged(_)));
-    let failed = findings.iter().map(|it| check_of(it.problem));
+    let mut faults = facts.node.iter().flat_map(|node| &node.faults);
+    let is_damaged = faults.any(|fault| matches!(fault, Fault::Damaged(_)));
+    let failed = findings.iter().map(|finding| check_of(finding.problem));
     let failed = Vec::from_iter(failed.chain(is_damaged.then_some(Check::Files)));
     let outcome = |check: Check| match failed.contains(&check) {
         true => Outcome::Failed,
@@ -99,6 +101,9 @@ fn check_of(problem: Problem) -> Check {
         Problem::ClockSkew => Check::Clocks,
         Problem::CertificateExpires => Check::Certificates,
         Problem::DiskFull
+        | Problem::DiskReadOnly
+        | Problem::ApiServerNotRunning
+        | Problem::KubeletCannotConnect
         | Problem::InvalidConfiguration
         | Problem::ApiServerCannotConnect
         | Problem::DuplicateManifest
@@ -116,6 +121,9 @@ impl Check {
     }
 
     fn evidence(self, facts: &Facts) -> Result<Evidence, Missing> {
+        if facts.node.as_ref().is_some_and(|node| node.stray.is_some()) {
+            return Err("another etcd runs in the place of the configured one".into());
+        }
         match self {
             Self::OneCluster => quorum(facts).and_then(|_| identity::evidence(facts)),
             Self::Quorum => quorum(facts),
@@ -222,9 +230,9 @@ fn certificates(facts: &Facts) -> Result<Evidence, Missing> {
 }
 
 fn machine(facts: &Facts) -> Result<Evidence, Missing> {
-    Evidence::of_each(&node_with_etcd(facts)?.disk, ELSEWHERE, |disk| {
-        Ok(format!("the file system of {} has {} free", disk.path, Bytes(disk.free)))
-    })
+    let node = node_with_etcd(facts)?;
+    node.disk.as_ref().ok_or(ELSEWHERE)?;
+    Evidence::of_each(node.disks(), ELSEWHERE, Disk::observation)
 }
 
 fn versions(facts: &Facts) -> Result<Evidence, Missing> {

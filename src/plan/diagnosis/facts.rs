@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_types::{ClusterId, EtcdVersion, MemberId, Syncs, Timestamp};
 
+use super::{ApiServerFault, Disk, KubeletFault, Stray};
 use crate::{ListedMember, Space};
 
 /// What was observed of one etcd cluster.
@@ -226,7 +227,7 @@ pub enum Starter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names of the fields say it")]
 pub enum Fault {
-    /// `etcd.yaml` cannot be read, for this reason.
+    /// Its static pod manifest cannot be read, for this reason.
     UnreadableManifest(String),
     /// Its `--config-file` is not valid.
     InvalidConfiguration { path: String, error: String },
@@ -297,8 +298,14 @@ pub struct Node {
     pub warning: Option<String>,
     /// The static pods that an unfinished repair has stopped.
     pub stopped_pods: Vec<String>,
-    /// The flag that keeps its API server from an etcd that serves, and the error.
-    pub api_server_failure: Option<(&'static str, String)>,
+    /// An etcd with other data that has the port of its configured one.
+    pub stray: Option<Stray>,
+    /// What keeps its API server from using an etcd that serves.
+    pub api_server_fault: Option<ApiServerFault>,
+    /// What keeps its kubelet from reporting to the API.
+    pub kubelet_faults: Vec<KubeletFault>,
+    /// The IP that its member is listed with, if the machine does not have it.
+    pub missing_address: Option<IpAddr>,
     /// The peer URL at which that member listens, if it is listed with another.
     pub actual_peer_url: Option<String>,
     /// The peer URL that its member is configured with, if it has left the IP that it is listed with.
@@ -309,19 +316,10 @@ pub struct Node {
     pub client_url_error: Option<String>,
     /// The file system of its data.
     pub disk: Option<Disk>,
+    /// The other file systems that a start of its etcd writes to.
+    pub other_disks: Vec<Disk>,
     /// The static pod manifests that define the same pod as another, each with that other.
     pub copies: Vec<(String, String)>,
-}
-
-/// A file system.
-#[derive(Clone, Debug)]
-pub struct Disk {
-    /// A directory on it.
-    pub path: String,
-    /// The bytes that are free.
-    pub free: u64,
-    /// Its size in bytes.
-    pub size: u64,
 }
 
 /// A certificate.

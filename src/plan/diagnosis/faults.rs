@@ -1,7 +1,7 @@
 //! The findings about an etcd that does not serve its data, and the way back from each.
 
 use super::Severity::{Critical, Warning};
-use super::{Answer, identity, quorum};
+use super::{Answer, Disk, identity, quorum};
 use super::{
     FIX, Facts, Fault, Finding, Listing, MANUAL, Node, Problem, QUORUM_LOST, Repair, Starter,
 };
@@ -59,10 +59,12 @@ fn explain(facts: &Facts, node: &Node, fault: &Fault) -> (String, String) {
             stopped_container(name, *exit_code, error.as_deref())
         }
         Fault::MissingManifest => (
-            "the API server uses a local etcd, and /etc/kubernetes/manifests has no etcd.yaml"
+            "the API server uses a local etcd, and /etc/kubernetes/manifests has no etcd.yaml, nor \
+             another pod whose command is etcd"
                 .into(),
-            "move the file back; only if it is lost, write it again with `kubeadm init phase etcd \
-             local`, after you have checked that its data is in /var/lib/etcd"
+            "move the file back, or start what has run etcd before. Only if kubeadm's file is lost \
+             and the data is in /var/lib/etcd/member, run `kubeadm init phase etcd local`; without \
+             that data it starts an empty etcd"
                 .into(),
         ),
         Fault::MissingAddress(ip) => (
@@ -136,6 +138,9 @@ fn remedy(error: &str) -> &'static str {
         text if text.contains("no space left") => {
             "free space; delete nothing in etcd's directory `member`"
         }
+        text if text.contains("read-only file system") => {
+            "make that file system writable, also in etcd's pod or unit; `dmesg` shows disk errors"
+        }
         text if text.contains("permission denied") => {
             "give that file to the user that etcd runs as"
         }
@@ -163,6 +168,11 @@ fn remedy(error: &str) -> &'static str {
 }
 
 fn unexplained(facts: &Facts, node: &Node) -> (String, String) {
+    if let Some(obstacle) = node.disks().find_map(Disk::obstacle)
+        && node.process.is_none()
+    {
+        return (obstacle, format!("see the finding above, and then {}", start(node)));
+    }
     let troubles = Vec::from_iter(quorum::troubles(facts).into_iter().map(|(what, _)| what));
     let no_error = match node.has_log {
         true => "no error was found in its files or its log",

@@ -126,9 +126,17 @@ fn peer_url(facts: &Facts, member: &Member) -> Option<Finding> {
         }
     };
     let urls = listed.peer_urls.join(",");
-    let evidence =
+    let mut evidence =
         format!("{} responds to clients, but not at its peer URL {urls}: {why}", listed.name);
-    let next = "run this command on its machine; if the URL is right, check the firewall";
+    let next = if let Some(ip) = own.and_then(|node| node.missing_address) {
+        evidence += &format!(". It runs on this machine, which no longer has the address {ip}");
+        "give the machine that address again, or follow docs/runbooks/addresses-changed.md. If a \
+         router translates that address, check its rule instead"
+    } else if own.is_some() {
+        "compare that URL with etcd's --listen-peer-urls, and check this machine's firewall"
+    } else {
+        "run this command on its machine; if the URL is right, check the firewall"
+    };
     Some(Finding::new(Problem::WrongPeerUrl, Warning, evidence, next))
 }
 
@@ -190,8 +198,11 @@ fn stalling_disk(member: &Member) -> Option<Finding> {
 
 /// The nearest member is the measure, so that this machine's own distance does not count.
 fn slow_link(facts: &Facts, member: &Member) -> Option<Finding> {
-    let nearest =
-        facts.members.iter().filter_map(|it| Some((it.round_trip?, &it.listed.name))).min()?;
+    let nearest = facts
+        .members
+        .iter()
+        .filter_map(|other| Some((other.round_trip?, &other.listed.name)))
+        .min()?;
     let own = member.round_trip.filter(|own| *own > nearest.0 + SLOW_LINK)?;
     let evidence = format!(
         "a round trip to {} takes {} ms, and to {} {} ms",
@@ -217,7 +228,10 @@ fn elections(facts: &Facts) -> Option<Finding> {
 }
 
 fn clock_skew(facts: &Facts) -> Option<Finding> {
-    let clocks = facts.members.iter().filter_map(|it| Some((it.clock_offset_ms?, &it.listed.name)));
+    let clocks = facts
+        .members
+        .iter()
+        .filter_map(|member| Some((member.clock_offset_ms?, &member.listed.name)));
     let ((early, behind), (late, ahead)) = (clocks.clone().min()?, clocks.max()?);
     (late - early > CLOCK_SKEW_MS).then(|| {
         let seconds = (late - early + 500) / 1000;

@@ -5,7 +5,9 @@
 //! never removes a member that may be running, and never deletes data.
 
 mod checks;
+mod control_plane;
 mod data;
+mod disks;
 mod evidence;
 mod facts;
 mod faults;
@@ -15,17 +17,21 @@ pub mod node;
 mod quorum;
 pub mod repair;
 pub(crate) mod space;
+mod stray;
 
 use std::fmt;
 
 pub use checks::{Check, Outcome, Verdict, checks};
+pub use control_plane::{ApiServerFault, KubeletFault};
+pub use disks::{Content, Disk, Mount};
 pub use evidence::Evidence;
 pub use facts::{
-    Answer, Certificate, Contact, Disk, Etcd, Facts, Fault, Listing, Member, Node, Process, Role,
+    Answer, Certificate, Contact, Etcd, Facts, Fault, Listing, Member, Node, Process, Role,
     Sampled, Signer, Starter,
 };
 pub use members::fixed_in;
 pub use repair::Repair;
+pub use stray::{Instance, Stray};
 use strum::{Display, VariantArray};
 
 /// Something that is wrong.
@@ -50,6 +56,7 @@ pub struct Finding {
 pub enum Problem {
     CertificateExpires,
     DiskFull,
+    DiskReadOnly,
     Split,
     NotRunning,
     DataDamaged,
@@ -58,6 +65,8 @@ pub enum Problem {
     QuorumLost,
     Unreachable,
     ApiServerCannotConnect,
+    ApiServerNotRunning,
+    KubeletCannotConnect,
     NoSpace,
     Corrupt,
     MemberDown,
@@ -125,7 +134,13 @@ const MANUAL: &str = "docs/doctor.md";
 /// All findings, the most urgent first.
 #[must_use]
 pub fn diagnose(facts: &Facts) -> Vec<Finding> {
+    // Any other advice, and every repair, would be for the wrong etcd.
+    if let Some(stray) = facts.node.as_ref().and_then(|node| node.stray.as_ref()) {
+        return vec![stray.finding()];
+    }
     let rules = [
+        disks::findings,
+        control_plane::findings,
         node::findings,
         faults::findings,
         identity::findings,

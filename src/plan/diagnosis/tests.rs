@@ -33,7 +33,8 @@ fn a_defragmentation_needs_all_members_and_room_on_the_disk() {
     facts.members[2].listed.health = EtcdHealth::Unknown;
     assert_eq!(first_action(&facts), None);
 
-    let disk = Disk { path: "/var/lib/etcd".into(), free: 1 << 28, size: 1 << 32 };
+    let disk =
+        Disk { path: "/var/lib/etcd".into(), free: 1 << 28, size: 1 << 32, ..Disk::default() };
     let node = Node { member: Some(MemberId(2)), disk: Some(disk), ..Node::default() };
     let facts = Facts { node: Some(node), ..fragmented() };
     assert!(

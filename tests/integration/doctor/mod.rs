@@ -1,6 +1,7 @@
 //! `doctor` and `snapshot usage` against real etcds that no operator runs. Each finding has a test
 //! that causes it.
 
+mod causes;
 mod damage;
 mod discovery;
 pub mod harness;

@@ -2,6 +2,7 @@
 //! kubelet and no controller manager.
 
 mod ca;
+mod causes;
 mod chart;
 mod command;
 mod dist;

@@ -1,0 +1,105 @@
+//! The findings about this machine's API server and kubelet. To an administrator, a failure of either
+//! looks like one of etcd.
+
+use super::Severity::{Critical, Warning};
+use super::{Facts, Finding, Node, Problem};
+
+/// What keeps an API server from using an etcd that serves.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names of the fields say it")]
+pub enum ApiServerFault {
+    /// A call of etcd fails because of this flag.
+    CannotConnect { flag: &'static str, error: String },
+    /// It has a manifest and no process.
+    NotRunning { manifest: String, last_error: Option<String> },
+}
+
+/// What keeps a kubelet from reporting to the API.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the names of the fields say it")]
+pub enum KubeletFault {
+    /// Its server is not at an address of this machine, and accepts no connection.
+    Unreachable { kubeconfig: String, server: String, error: String },
+    /// Its client certificate is for another Node. `source` says where its name comes from.
+    OtherName { name: String, source: &'static str, certified: String },
+}
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let Some(node) = &facts.node else { return Vec::new() };
+    let of_api_server = node.api_server_fault.iter().map(|fault| match fault {
+        ApiServerFault::CannotConnect { flag, error } => cannot_connect(flag, error),
+        ApiServerFault::NotRunning { manifest, last_error } => {
+            not_running(node, manifest, last_error.as_deref())
+        }
+    });
+    of_api_server.chain(node.kubelet_faults.iter().map(kubelet)).collect()
+}
+
+fn cannot_connect(flag: &str, error: &str) -> Finding {
+    let evidence = format!(
+        "etcd serves, but this machine's API server cannot connect with its --{flag}: {error}"
+    );
+    let next = match flag {
+        "etcd-servers" => {
+            "set --etcd-servers to URLs at which etcd listens, and which its certificate names; if \
+             that URL is a relay's, see docs/relay.md#check-a-relay"
+        }
+        "etcd-cafile" => "set --etcd-cafile to the CA that has signed etcd's --cert-file",
+        _ => {
+            "set --etcd-certfile and --etcd-keyfile to a client certificate from etcd's \
+             --trusted-ca-file, and restart the API server. With kubeadm, move both files aside, and \
+             run `kubeadm init phase certs apiserver-etcd-client`"
+        }
+    };
+    Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
+}
+
+fn not_running(node: &Node, manifest: &str, last_error: Option<&str>) -> Finding {
+    let (why, next) = match last_error {
+        _ if !node.has_kubelet => (
+            "the kubelet does not run".to_owned(),
+            "start the kubelet's service, or read why it fails with `systemctl status`",
+        ),
+        Some(error) => (
+            format!("the last error in its log is: {error}"),
+            if error.contains("permission denied") {
+                "give the user that the API server runs as access to that file; the kubelet tries \
+                 again within five minutes"
+            } else {
+                "correct that, unless it is from an outage of etcd that is over; the kubelet tries \
+                 again within five minutes"
+            },
+        ),
+        None => (
+            "no error of it was found in /var/log/pods".to_owned(),
+            "look for its pod in the kubelet's log",
+        ),
+    };
+    let evidence = format!("etcd serves, but the API server of {manifest} is not running: {why}");
+    Finding::new(Problem::ApiServerNotRunning, Critical, evidence, next)
+}
+
+fn kubelet(fault: &KubeletFault) -> Finding {
+    let (evidence, next) = match fault {
+        KubeletFault::Unreachable { kubeconfig, server, error } => (
+            format!(
+                "the kubelet's {kubeconfig} has `server: {server}`, which is not an address of \
+                 this machine, and accepts no connection: {error}"
+            ),
+            "if the API server's address has changed, correct that line and restart the kubelet; \
+             see docs/runbooks/addresses-changed.md#the-kubelet. Otherwise bring that server back"
+                .to_owned(),
+        ),
+        KubeletFault::OtherName { name, source, certified } => (
+            format!(
+                "{source} is {name}, and the kubelet's client certificate is for the Node \
+                 {certified}. The API rejects a kubelet that has started under another name"
+            ),
+            format!(
+                "set {source} to {certified}, and restart the kubelet; see \
+                 docs/runbooks/node-renamed.md#no-new-node-appears"
+            ),
+        ),
+    };
+    Finding::new(Problem::KubeletCannotConnect, Warning, evidence, next)
+}

@@ -1,0 +1,126 @@
+//! The findings about the file systems that etcd needs: one that is read-only, or out of space or inodes.
+
+use etcd_operator_types::Bytes;
+
+use super::Severity::{Critical, Warning};
+use super::evidence::Missing;
+use super::node::LOG_RESERVE;
+use super::{Facts, Finding, Node, Problem};
+
+/// The start of a container or a service writes only a few small files.
+const RUNTIME_RESERVE: u64 = 1 << 20;
+const FREE_SPACE: &str =
+    "free space there, or grow it; delete nothing in etcd's directory `member`";
+
+/// A file system.
+#[derive(Clone, Debug, Default)]
+pub struct Disk {
+    /// A directory that is on it, or would be created on it.
+    pub path: String,
+    /// What that directory is for.
+    pub content: Content,
+    /// The bytes that are free.
+    pub free: u64,
+    /// Its size in bytes.
+    pub size: u64,
+    /// Whether it has no inode for another file.
+    pub is_out_of_inodes: bool,
+    /// Whether it is mounted for writing.
+    pub mount: Mount,
+}
+
+/// What a directory is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Content {
+    /// etcd's database or its write-ahead log.
+    #[default]
+    Data,
+    /// The files of the container runtime or of systemd.
+    Runtime,
+}
+
+/// How a file system is mounted for the programs of its machine.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mount {
+    /// They can write to it.
+    Writable,
+    /// They cannot.
+    ReadOnly,
+    /// It is read-only for this command, which cannot see their mounts.
+    #[default]
+    Unknown,
+}
+
+impl Node {
+    pub(super) fn disks(&self) -> impl Iterator<Item = &Disk> {
+        self.disk.iter().chain(&self.other_disks)
+    }
+}
+
+impl Disk {
+    /// Why the file system cannot take the writes that it is needed for.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let reserve = match self.content {
+            Content::Data => LOG_RESERVE,
+            Content::Runtime => RUNTIME_RESERVE,
+        };
+        if self.mount == Mount::ReadOnly {
+            Some(format!("the file system of {} is read-only", self.path))
+        } else if self.is_out_of_inodes {
+            Some(format!("the file system of {} has no free inode", self.path))
+        } else {
+            (self.free < reserve).then(|| self.free_space())
+        }
+    }
+
+    /// What passes the check Machine.
+    pub(super) fn observation(&self) -> Result<String, Missing> {
+        match self.mount {
+            Mount::Writable => Ok(format!("{}, and is mounted for writing", self.free_space())),
+            Mount::ReadOnly | Mount::Unknown => Err(format!(
+                "{} is read-only for this command; run it as root on the machine itself",
+                self.path
+            )),
+        }
+    }
+
+    fn free_space(&self) -> String {
+        let free = Bytes(self.free);
+        format!("the file system of {} has {free} of {} free", self.path, Bytes(self.size))
+    }
+}
+
+pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
+    let Some(node) = &facts.node else { return Vec::new() };
+    let unusable = node.disks().filter_map(|disk| unusable(node, disk));
+    unusable.chain(no_room_for_a_copy(facts, node)).collect()
+}
+
+fn unusable(node: &Node, disk: &Disk) -> Option<Finding> {
+    let obstacle = disk.obstacle()?;
+    let (severity, effect) = match disk.content {
+        Content::Data => (Critical, "etcd stops when it cannot extend its log"),
+        Content::Runtime if node.may_serve => (Warning, "etcd may not start again"),
+        Content::Runtime => (Critical, "containers and services need it to start"),
+    };
+    let (problem, next) = match disk.mount {
+        Mount::ReadOnly => (
+            Problem::DiskReadOnly,
+            "look for disk errors in `dmesg`. If there are any, copy etcd's data to another disk \
+             before you repair the file system. Otherwise remount it for writing, and check \
+             /etc/fstab",
+        ),
+        Mount::Writable | Mount::Unknown => (Problem::DiskFull, FREE_SPACE),
+    };
+    Some(Finding::new(problem, severity, format!("{obstacle}: {effect}"), next))
+}
+
+fn no_room_for_a_copy(facts: &Facts, node: &Node) -> Option<Finding> {
+    let disk = node.disk.as_ref().filter(|disk| disk.obstacle().is_none())?;
+    let database = facts.space.of(node.member?)?;
+    (disk.free < LOG_RESERVE + database.in_use).then(|| {
+        let effect = "a defragmentation or a snapshot from the leader would not fit";
+        let evidence = format!("{}: {effect}", disk.free_space());
+        Finding::new(Problem::DiskFull, Warning, evidence, FREE_SPACE)
+    })
+}

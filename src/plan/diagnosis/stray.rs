@@ -1,0 +1,54 @@
+//! The finding about an etcd that runs in the place of the machine's configured one.
+
+use std::fmt;
+
+use super::{Finding, Problem, Severity};
+
+/// Two etcds with different data and the same client port.
+#[derive(Clone, Debug)]
+pub struct Stray {
+    /// The port.
+    pub port: u16,
+    /// The ID of the process that has the port.
+    pub process: u32,
+    /// The etcd in that process.
+    pub running: Instance,
+    /// The etcd that cannot start.
+    pub configured: Instance,
+}
+
+/// One etcd of a machine.
+#[derive(Clone, Debug)]
+pub struct Instance {
+    /// Where its settings were found.
+    pub origin: String,
+    /// Its data directory.
+    pub data_dir: String,
+    /// The revision of its database, if that can be read.
+    pub revision: Option<i64>,
+}
+
+impl fmt::Display for Instance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let revision = self.revision.map(|revision| format!(", database at revision {revision}"));
+        write!(f, "{} (data in {}{})", self.origin, self.data_dir, revision.unwrap_or_default())
+    }
+}
+
+impl Stray {
+    pub(super) fn finding(&self) -> Finding {
+        let Self { port, process, running, configured } = self;
+        let origin = &configured.origin;
+        let evidence = format!(
+            "the etcd of {configured} does not run, and another etcd has its port {port}: {running}"
+        );
+        let next = format!(
+            "if your data is in {}, stop process {process}, and disable what starts it (`systemctl \
+             status {process}` names that). Then start the etcd of {origin}, and restart its \
+             clients. If the running etcd is the right one, move {origin} away instead. Keep both \
+             data directories",
+            configured.data_dir
+        );
+        Finding::new(Problem::NotRunning, Severity::Critical, evidence, next)
+    }
+}
