@@ -12,7 +12,7 @@ use serde_json::Value;
 use super::commands::command;
 use super::cuts::served;
 use super::etcd::{Etcd, Keys, Program};
-use crate::doctor::harness::{Cluster, operator, text};
+use crate::doctor::harness::{Cluster, Member, operator, text};
 use crate::keeper::common::etcd_bin;
 
 const BUMP: &[&str] = &["--bump-revision=1000", "--mark-compacted"];
@@ -298,4 +298,37 @@ fn one_of_several_members_is_told_that_the_others_may_have_more() {
         assert!(output.status.success(), "{}", text(&output));
         assert_eq!(text(&output).contains("others may have later writes"), size > 1);
     }
+}
+
+/// A cluster whose members are all stopped. The first was the leader, and only its log has the last
+/// put. Returns `None` if it stepped down before that put.
+fn cluster_with_an_uncommitted_put() -> Option<Cluster> {
+    let mut cluster = Cluster::start(3, &[]);
+    let name = cluster.leader().name.clone();
+    cluster.members.sort_by_key(|member| member.name != name);
+    let (leader, followers) = cluster.members.split_first_mut().unwrap();
+    leader.put_all(["committed".to_owned()], 10);
+    followers.iter_mut().for_each(Member::stop);
+    assert_eq!(leader.put_all(["proposed".to_owned()], 10), 0);
+    leader.stop();
+    let (_, json) = command(&leader.root.join("data"), &leader.root.join("out.db"), &[]);
+    (json["keys"] == 2).then_some(cluster)
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_replaces_what_a_deposed_leader_has_only_proposed() {
+    let mut cluster = (0..5).find_map(|_| cluster_with_an_uncommitted_put()).unwrap();
+    let (deposed, others) = cluster.members.split_first_mut().unwrap();
+    others.iter_mut().for_each(Member::start);
+    let backup = deposed.root.join("backup.db");
+    others[0].etcdctl(&["put", "acknowledged", "1"]);
+    others[0].etcdctl(&["snapshot", "save", backup.to_str().unwrap()]);
+    let state = served(&Program::new(&etcd_bin("etcd")), &backup, &[]).unwrap();
+    let backup = Saved { path: backup, state };
+
+    let out = deposed.root.join("out.db");
+    let flags = ["--backup", backup.path.to_str().unwrap()];
+    let (_, json) = command(&deposed.root.join("data"), &out, &flags);
+    Salvaged { out, json }.has_state_of(&backup).doubts(&[]).calls_backup("Ahead");
 }
