@@ -29,7 +29,7 @@ pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, 
 pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
-pub use manifest::{ClusterLineage, DATA, FORMAT, Manifest, Name, is_data};
+pub use manifest::{ClusterLineage, DATA, FORMAT, MANUAL_RUN, Manifest, Name, is_data};
 pub use plain::{
     Expected, UnpackError, make_plain, manifest_beside, remove_partial, unpack, write_plain,
 };

@@ -25,6 +25,8 @@ pub struct Name {
 }
 
 const TIME: &str = "%Y%m%dT%H%M%SZ";
+/// How the ID of a single `snapshot save` starts.
+pub const MANUAL_RUN: &str = "manual";
 /// The suffix of the data object.
 pub const DATA: &str = ".db.zst";
 /// The suffix of the manifest.

@@ -30,11 +30,13 @@ pub struct Catalog {
     pub(super) is_truncated: bool,
     /// The snapshots that are missing above.
     pub(super) unusable: Vec<Unusable>,
+    /// The snapshots that have no manifest, or none yet.
+    pub(super) unfinished: Vec<Name>,
     /// The segments that are missing above, because they were read and found damaged.
     pub(super) damaged_segments: Vec<Segment>,
 }
 
-/// A snapshot whose data or manifest is missing or damaged. It still shows how far etcd had come.
+/// A snapshot that is damaged, or whose data is missing. It still shows how far etcd had come.
 #[derive(Debug)]
 pub(super) struct Unusable {
     pub(super) name: Name,

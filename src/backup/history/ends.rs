@@ -11,8 +11,9 @@ use super::catalog::Catalog;
 use super::moment::Moment;
 use super::segment::{DIRECTORY, Segment};
 use super::tag::HistoryId;
+use super::timeline::is_step;
 use super::window::Window;
-use crate::manifest::ClusterLineage;
+use crate::manifest::{ClusterLineage, MANUAL_RUN, Name};
 
 /// The last moment of a window.
 #[derive(Clone, Debug)]
@@ -135,15 +136,27 @@ impl Catalog {
             Some(other) if *other == own && is_recorded => trace.revision > window.last,
             Some(_) | None => trace.time >= window.until,
         };
-        self.traces_of_snapshots().chain(self.traces_of_segments()).filter(is_newer).collect()
+        // A snapshot that began during the recording is being written, or was cut off with the recorder.
+        // Only a manual one can be of another history without a segment that shows it.
+        let is_routine = |name: &Name| {
+            is_recorded
+                && !name.id.starts_with(MANUAL_RUN)
+                && !is_step(begun_by(name), window.until)
+        };
+        let unfinished =
+            self.unfinished.iter().filter(|name| !is_routine(name)).map(trace_of_unfinished);
+        self.traces_of_snapshots()
+            .chain(unfinished)
+            .chain(self.traces_of_segments())
+            .filter(is_newer)
+            .collect()
     }
 
     fn traces_of_snapshots(&self) -> impl Iterator<Item = Trace> {
         self.unusable.iter().map(|snapshot| Trace {
             history: snapshot.manifest.as_ref().map(HistoryId::of),
             revision: snapshot.manifest.as_ref().map_or(0, |manifest| manifest.revision),
-            // The time in a name is rounded down.
-            time: Timestamp::from_seconds(snapshot.name.taken.as_second() + 1),
+            time: begun_by(&snapshot.name),
             loss: snapshot.why.clone(),
         })
     }
@@ -167,4 +180,14 @@ impl Catalog {
             ),
         })
     }
+}
+
+fn trace_of_unfinished(name: &Name) -> Trace {
+    let loss = format!("{} has no manifest, so it is read only if it is named", name.data());
+    Trace { history: None, revision: 0, time: begun_by(name), loss }
+}
+
+/// A time by which a snapshot had begun. The one in its name is rounded down.
+fn begun_by(name: &Name) -> Timestamp {
+    Timestamp::from_seconds(name.taken.as_second() + 1)
 }

@@ -44,7 +44,8 @@ impl Catalog {
 
     pub(super) async fn of_snapshots(store: &Store) -> Result<Self, Error> {
         let Listing { backups, damaged, unfinished } = store.clone().newest_only().list().await?;
-        let mut catalog = Self { backups, has_damaged: !damaged.is_empty(), ..Self::default() };
+        let mut catalog =
+            Self { backups, unfinished, has_damaged: !damaged.is_empty(), ..Self::default() };
         for (name, error) in damaged {
             let why = error.to_string();
             let manifest = if matches!(error, Error::Store { .. }) {
@@ -54,13 +55,6 @@ impl Catalog {
                 store.manifest(&name).await.ok()
             };
             catalog.unusable.push(Unusable { name, manifest, why });
-        }
-        for name in unfinished {
-            let why = format!(
-                "{} has no manifest, so only a command that names this file reads it",
-                name.data()
-            );
-            catalog.unusable.push(Unusable { name, manifest: None, why });
         }
         Ok(catalog)
     }

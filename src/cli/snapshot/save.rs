@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State};
-use etcd_operator_backup::{Backup, DiskReserve, Error, FailureReason, Request, Store, take};
+use etcd_operator_backup::{
+    Backup, DiskReserve, Error, FailureReason, MANUAL_RUN, Request, Store, take,
+};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
 use etcd_operator_command::output::{Format, errln};
@@ -60,7 +62,7 @@ impl Save {
         let store = Store::directory(&self.dir)?;
         let request = Request {
             backup: String::new(),
-            id: unique_id("manual"),
+            id: unique_id(MANUAL_RUN),
             cluster: String::new(),
             cluster_uid: String::new(),
             cluster_id: None,

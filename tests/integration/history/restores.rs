@@ -5,6 +5,8 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use etcd_operator_backup::Name;
+
 use super::commands::{Recorder, record, snapshot, text};
 use super::harness::{History, State, assert_serves};
 use super::stored::{KEY, keys};
@@ -174,7 +176,7 @@ fn a_running_recorder_follows_restores_with_and_without_a_bump() {
 #[test]
 #[ignore = "needs etcd"]
 fn the_same_deletion_at_the_same_revision_does_not_join_two_histories() {
-    for compacted in ["6", "10"] {
+    for compacted in ["7", "10"] {
         let mut scene = Scene::start(Storage::Plain);
         scene.put("old", 3, "value");
         scene.member().etcdctl(&["del", "common/0"]);
@@ -224,10 +226,26 @@ fn readers_notice_the_other_values_that_an_encrypted_recorder_cannot_compare() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_single_snapshot_after_a_restore_is_newer_than_the_recording() {
-    let (scene, _) = Scene::restored(Storage::Plain);
+    let (scene, old) = Scene::restored(Storage::Plain);
     let new = scene.put("new", 3, "value");
     snapshot(&["save", scene.dir(), "--endpoint", &scene.member().url], 0, "");
     scene.gets(&[], &new);
+    snapshot(&["verify", scene.dir()], 0, "");
+
+    let manifest = scene.history.catalog().backups.pop().unwrap().name.manifest();
+    fs::remove_file(scene.history.path().join(manifest)).unwrap();
+    scene.refuses_and_offers(&old);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_snapshot_that_the_recorder_has_not_finished_is_no_loss() {
+    let mut scene = Scene::start(Storage::Plain);
+    scene.stop_recorder();
+    let taken = scene.history.catalog().ends()[0].time.to_jiff().unwrap();
+    let name = Name { taken, id: "auto-1".into(), is_encrypted: false };
+    fs::copy(scene.saved(), scene.history.path().join(name.data())).unwrap();
+    scene.gets(&[], &State::of(scene.member(), 0));
     snapshot(&["verify", scene.dir()], 0, "");
 }
 
