@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::{Db, DbError};
-use etcd_operator_etcd::{damage, wal};
+use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
 use etcd_operator_node::files::{read, stamp};
 use etcd_operator_node::host::has_address;
@@ -232,18 +232,24 @@ fn add_database(data: &mut Data, dir: &Path) {
         db.verify()?;
         db.applied_index()
     });
-    // A follower may apply a few committed entries before it has synced them.
-    let is_alone = data.voters.iter().all(|voters| voters.len() == 1);
-    let problem = match verified {
-        // The log is read again, because a running etcd may have appended to it.
-        Ok(applied) if is_alone && applied > data.last_index => {
-            damage::of_log(dir, &dir.join("member/wal"))
-        }
-        Ok(_) | Err(DbError::Busy) => None,
-        Err(error) => Some(format!("its database {error}")),
-    };
     // The pages that a running etcd rewrites meanwhile only look damaged.
-    if data.problem.is_empty() && stamp(&file) == before {
-        data.problem = problem.unwrap_or_default();
+    if !data.problem.is_empty() || stamp(&file) != before {
+        return;
+    }
+    // A running etcd may have appended to the log since that was read.
+    let log_end = || wal::position(&dir.join("member/wal")).map_or(0, |end| end.last_index);
+    match verified {
+        // etcd panics if it has to start a cluster from such data, and the log is no evidence either.
+        Ok(applied) if applied > data.last_index && applied > log_end() => {
+            data.problem = format!(
+                "its log ends at index {}, although its database has reached index {applied}",
+                data.last_index
+            );
+            if data.suspect.is_empty() {
+                data.suspect = "its log has lost entries that were applied".into();
+            }
+        }
+        Ok(_) | Err(DbError::Busy) => {}
+        Err(error) => data.problem = format!("its database {error}"),
     }
 }

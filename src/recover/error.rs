@@ -163,6 +163,11 @@ pub enum RecoverError {
     PickedUpLate,
     #[error("{0}; nothing was changed, and the old data is still in place")]
     Failed(String),
+    #[error(
+        "{0}; nothing was changed, and the old data is still in place. If etcd cannot start on it, \
+         use `recover from-salvage`"
+    )]
+    SurvivorFailed(String),
     #[error("kube-controller-manager's {0}, and no data was changed; run this again as root")]
     ControllerManager(#[from] StillRunning),
     #[error(

@@ -33,7 +33,10 @@ pub(crate) async fn follow(
     let finished = wait_for_keeper(paths, recovery, console).await?;
     if finished.step == RecoveryStep::Failed {
         request::forget(paths);
-        return Err(RecoverError::Failed(describe(&finished)));
+        return Err(match recovery.from {
+            Source::Survivor { .. } => RecoverError::SurvivorFailed(describe(&finished)),
+            Source::Snapshot | Source::Retire => RecoverError::Failed(describe(&finished)),
+        });
     }
     console.say(describe(&finished));
     if recovery.from == Source::Retire {

@@ -34,6 +34,8 @@ fn files_written_by_the_releases_survive_a_round_trip() {
         "format-1/backups",
         "format-3/continuous",
         "format-3/encrypted",
+        "format-4/continuous",
+        "format-4/encrypted",
         "release-0.4.0/continuous",
         "release-0.4.0/encrypted",
     ]

@@ -278,12 +278,18 @@ fn a_damaged_log_is_reported(root: &Path, files: &Files, undamaged: &Value) {
             assert_eq!(verdict(&[files[1], files[2]])["complete"], false, "byte {at}");
         }
     }
-    // A tail that a power cut has torn is not damage.
+    // A tail that a power cut has torn is not damage. The database is set aside, because it may have
+    // applied the entry that is torn here.
+    let db = data_dir(root, "cp2").join("member/snap/db");
+    let aside = root.join("aside.db");
+    std::fs::rename(&db, &aside).unwrap();
     let mut torn = log.clone();
     torn[end - 4..].fill(0);
     std::fs::write(&segment, &torn).unwrap();
     let (_, torn_report) = report(root, "cp2");
+    assert_ne!(torn_report["data"][0]["lastIndex"], 0, "{torn_report:#}");
     assert_eq!(torn_report["data"][0]["suspect"], "", "{torn_report:#}");
+    std::fs::rename(&aside, &db).unwrap();
     std::fs::write(&segment, &log).unwrap();
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use etcd_operator_backup::Identities;
+use etcd_operator_etcd::wal;
 use serde_json::json;
 
 use super::harness::{
@@ -29,6 +30,20 @@ fn of_two_equal_logs_the_one_with_the_intact_database_survives() {
     assert_refused(&nodes[0], &["from-survivor", GONE, "--may-lose-writes"], "is damaged");
     assert_refused(&nodes[0], &["from-salvage", GONE, "--report", &intact], "survivor: cp2");
     assert_refused(&nodes[0], &["--yes", "--report", &intact], "survivor: cp2");
+
+    // A log that has lost what the database has applied is neither intact nor evidence.
+    let segment = wal::last_segment(&nodes[2].data_dir().join("member/wal")).unwrap().unwrap();
+    let mut log = fs::read(&segment).unwrap();
+    let cut = log.windows(7).position(|window| window == b"key-010").unwrap();
+    log[cut..].fill(0);
+    fs::write(segment, log).unwrap();
+    assert_refused(&nodes[2], &["from-survivor", GONE, "--may-lose-writes"], "its log ends at");
+    let truncated = report(&bed, &nodes[2]);
+    assert_refused(
+        &nodes[1],
+        &["from-survivor", GONE, "--report", &truncated],
+        "--may-lose-writes",
+    );
 
     nodes[1].start_keeper();
     recover(&nodes[1], &["from-survivor", GONE, "--report", &damaged]).unwrap();
@@ -177,7 +192,7 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
             String::from_utf8_lossy(&list.unwrap().stdout).contains(text)
         });
     };
-    until_listed("restorable");
+    until_listed("-auto-");
     bed.etcdctl(&node.client(), &["put", "lease", "first"]);
     let saved = bed.tmp.path().join("saved.db");
     bed.etcdctl(&node.client(), &["snapshot", "save", saved.to_str().unwrap()]);
