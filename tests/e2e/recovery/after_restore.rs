@@ -82,11 +82,15 @@ fn operator_setup(fixture: &Fixture) -> Value {
 }
 
 fn restore(fixture: &Fixture, revision: i64) {
-    fixture.plugin(
+    let output = fixture.plugin(
         &["restore", "default", "--to", &revision.to_string(), "--may-lose-writes"],
         0,
-        &["is restored", "settings: as before", "EtcdBackups: as before", "image: as before"],
+        &["is restored"],
     );
+    assert_eq!(fixture.cluster()["spec"]["size"], 3, "the size went back with the backup");
+    for part in ["settings", "EtcdBackups", "image"] {
+        assert!(output.contains(&format!("{part}: as before")), "{output}");
+    }
     until_three_members(fixture, 2);
     assert_has_backup(fixture);
     let phases = "--output=jsonpath={.items[*].status.phase}";
