@@ -11,7 +11,7 @@ use etcd_operator_backup::history::{
 use etcd_operator_backup::{Bucket, DiskReserve, Identities, Store};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
-use etcd_operator_node::contract::Order;
+use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files;
 use etcd_operator_node::host::has_address;
 
@@ -26,6 +26,7 @@ const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1"
 const LEAST_MEMORY: u64 = 768 << 20;
 /// What they need for a few objects.
 const LEAST_FOR_VERSIONS: u64 = 384 << 20;
+const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why the past cannot be shown.
 #[derive(Debug, thiserror::Error)]
@@ -87,10 +88,7 @@ pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
         Ok(bucket.as_ref().ok_or(PastError::NoBucket)?.store()?.with_keys(keys.clone()))
     };
     let of_member = async || -> Result<Answer> {
-        let order = files::read::<Order>(&paths.order())?.ok_or(PastError::NoMember)?;
-        let tls = Tls::read(&paths.pki()).map_err(PastError::NoCertificate)?;
-        let endpoint = endpoint::of_member(&order.etcd, &paths, has_address);
-        let etcd = EtcdClient::new(&endpoint, &tls).await?;
+        let etcd = connect_to_member(&paths).await?;
         let staged = Staged::of_member(&etcd, &database, space).await?;
         Ok(staged.write_past(request.question.clone(), &database).await?)
     };
@@ -137,6 +135,21 @@ pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
     Ok(())
 }
 
+/// If this pod lacks the member's address, either the node has a new one and the member serves on
+/// loopback, or the pod has a network of its own, on whose loopback nothing listens.
+async fn connect_to_member(paths: &Paths) -> Result<EtcdClient> {
+    let order = files::read::<Order>(&paths.order())?.ok_or(PastError::NoMember)?;
+    let tls = Tls::read(&paths.pki()).map_err(PastError::NoCertificate)?;
+    let url_on_node = endpoint::of_member(&order.etcd, paths, has_address);
+    if url_on_node != order.etcd.client_url {
+        let on_loopback = EtcdClient::new(&url_on_node, &tls).await?;
+        if on_loopback.revision(LOOPBACK_TIMEOUT).await.is_ok() {
+            return Ok(on_loopback);
+        }
+    }
+    Ok(EtcdClient::new(&order.etcd.client_url, &tls).await?)
+}
+
 /// Prints a new public key, and waits for the secrets, which the plugin encrypts to it. So
 /// neither the pod nor etcd holds them in the clear.
 async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Bucket>)> {
@@ -149,7 +162,10 @@ async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Buck
             sealed => {
                 let mut lines = sealed.lines();
                 let keys = own.unseal(lines.next().unwrap_or_default())?;
-                return Ok((keys, lines.next().map(|it| Bucket::unseal(&own, it)).transpose()?));
+                return Ok((
+                    keys,
+                    lines.next().map(|line| Bucket::unseal(&own, line)).transpose()?,
+                ));
             }
         }
     }
@@ -158,7 +174,8 @@ async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Buck
 /// The scheduler's view says little, because the control plane's pods request almost no memory.
 fn check_memory(meminfo: &str, needed: u64) -> Result<()> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let available = line.and_then(|it| it.trim_end_matches("kB").trim().parse::<u64>().ok());
+    let available =
+        line.and_then(|amount| amount.trim_end_matches("kB").trim().parse::<u64>().ok());
     match available.map(|kib| kib << 10).filter(|bytes| *bytes < needed) {
         Some(bytes) => Err(PastError::NoMemory { has: bytes >> 20, needs: needed >> 20 }),
         None => Ok(()),
