@@ -37,8 +37,14 @@ fn a_full_disk_stops_nothing_and_a_users_directory_stays() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     let notes = node.etcd().write("data/salvage/snapshot.db", "the user's");
     node.disk.resize(TIGHT_MIB).unwrap();
+    // The link keeps the disk full when etcd stops and removes its spare log segment.
+    let data = node.path("data").display().to_string();
+    node.etcd().shell(&format!(
+        "cd {data} && ln member/wal/*.tmp spare && ! cat /dev/zero > filler && truncate -s -64K filler"
+    ));
     node.assert_refuses("free space there");
 
+    node.etcd().shell(&format!("cd {data} && rm spare filler"));
     node.disk.resize(AMPLE_MIB).unwrap();
     let api_server = node.api_server.0.id();
     assert_is_repaired(&mut node);
