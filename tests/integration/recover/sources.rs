@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::harness::{
     Background, GONE, assert_refused, back_up, best, count_keys, damage, database, outcome,
-    recover, report, save_command, three_members, write_keys,
+    recover, report, save_command, text_of, three_members, write_keys,
 };
 use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin};
 use crate::wait::until;
@@ -189,7 +189,7 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
         until(text, || {
             let list =
                 Command::new(crate::operator_path()).args(["snapshot", "list"]).arg(&dir).output();
-            String::from_utf8_lossy(&list.unwrap().stdout).contains(text)
+            text_of(&list.unwrap()).is_ok_and(|listed| listed.contains(text))
         });
     };
     until_listed("-auto-");
