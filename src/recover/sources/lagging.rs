@@ -48,11 +48,17 @@ impl Comparison<'_> {
         Some(Report { backup: Some(relation), ..report.clone() })
     }
 
-    /// If the member's files give nothing by themselves, its log is replayed on the window's start.
+    /// The member's last revision. Its own salvage tells that only if it could replay the log.
     async fn member_revision(&self, report: &Report) -> Option<i64> {
-        if report.source != Source::Backup {
-            return Some(report.revision);
+        let salvaged = (report.source != Source::Backup).then_some(report.revision);
+        if report.doubts.iter().any(|doubt| matches!(doubt, Doubt::LogNotReplayed { .. })) {
+            return self.replay_on_start().await.max(salvaged);
         }
+        salvaged
+    }
+
+    /// The revision to which the member's files lead from the start of the window.
+    async fn replay_on_start(&self) -> Option<i64> {
         let start = self.work_dir.join("start.db");
         self.backup.unpack_at(self.backup.first_revision()?, self.keys, &start).await?;
         let joined = self.salvage(self.files, &start);
