@@ -93,14 +93,16 @@ impl Summary {
         assert!(missing.is_empty(), "these never occurred: {missing:#?}");
     }
 
-    /// Prints a failure at once, because a run is long.
+    /// Prints the result at once, because a run is long.
     fn add(&mut self, case: &Case, journal: &Journal) {
         self.played += 1;
         for (kind, count) in journal.counts.take() {
             *self.counts.entry(kind).or_default() += count;
         }
         let violations = journal.violations.take();
-        if !violations.is_empty() {
+        if violations.is_empty() {
+            println!("{} passed", case.name);
+        } else {
             println!(
                 "\n==== {} failed. To repeat it: {}\n{:?}",
                 case.name, case.rerun, case.sequence
