@@ -5,16 +5,15 @@ use std::time::Duration;
 
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_command::api_error::describe;
-use etcd_operator_command::events;
 use etcd_operator_command::image::{self, MissingImage};
 use etcd_operator_command::output::{count, errln};
-use etcd_operator_command::pods::{self, COMPONENT_LABEL, node_of};
+use etcd_operator_command::pods::{self, COMPONENT_LABEL, is_unreachable, node_of, why_not_ready};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{ListParams, LogParams};
+use kube::api::ListParams;
 use kube::{Api, Client, ResourceExt as _};
 
 use super::error::InstallError;
@@ -246,43 +245,6 @@ impl State {
     }
 }
 
-/// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
-/// reports it, and runs pods on the host's network all the same.
-pub(crate) fn is_unreachable(node: &Node) -> bool {
-    let mut conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
-    conditions.any(|condition| condition.type_ == "Ready" && condition.status == "Unknown")
-}
-
 fn is_ready(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_none() && pods::is_ready(pod)
-}
-
-/// The most specific evidence there is: a crashed container's last log line, the kubelet's message,
-/// or the last warning Event.
-async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
-    if pod.metadata.deletion_timestamp.is_some() {
-        return "terminating".into();
-    }
-    let container =
-        pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();
-    let exit = container.and_then(|c| {
-        [&c.state, &c.last_state].into_iter().find_map(|state| state.as_ref()?.terminated.as_ref())
-    });
-    if let Some(exit) = exit {
-        let params = LogParams { tail_lines: Some(1), ..LogParams::default() };
-        let pods = Api::<Pod>::namespaced(client.clone(), namespace);
-        let log = pods.logs(&pod.name_any(), &params).await.ok();
-        let log = log.filter(|line| !line.trim().is_empty());
-        let detail = log.or(exit.message.clone()).or(exit.reason.clone()).unwrap_or_default();
-        return format!("exited with code {}: {}", exit.exit_code, detail.trim());
-    }
-    if let Some(obstacle) = pods::obstacle(pod) {
-        return obstacle;
-    }
-    let waiting = container
-        .and_then(|container| container.state.as_ref()?.waiting.clone())
-        .unwrap_or_default();
-    let message = events::last_warning(client, pod, None).await;
-    let fallback = if node_of(pod).is_some() { "not ready" } else { "not scheduled yet" };
-    message.or(waiting.reason).unwrap_or_else(|| fallback.into())
 }

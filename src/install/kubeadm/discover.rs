@@ -1,11 +1,10 @@
 //! Finds out from the Nodes and the mirror pods how a cluster runs its etcd.
 
+use etcd_operator_command::pods::is_unreachable;
 use etcd_operator_node::kubeadm::{Arguments, Manifest, Member};
 use etcd_operator_types::url;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::ResourceExt as _;
-
-use crate::rollout::is_unreachable;
 
 /// Distributions that run etcd in their own way, and how their Nodes show it.
 const DISTRIBUTIONS: [(&str, &str); 4] =
