@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use etcd_operator_backup::datastore::{KeepError, WrongBackup};
 use etcd_operator_backup::{self as backup, SpaceError, UnpackError};
 use etcd_operator_etcd::wal::WalError;
-use etcd_operator_node::disk::ArchiveError;
+use etcd_operator_node::disk::{ArchiveError, RoomError};
 use etcd_operator_node::recover::BackupVersionError;
 
 use crate::problem::Problem;
@@ -46,6 +46,8 @@ pub(super) enum TaskError {
     Unpack(#[from] UnpackError),
     #[error(transparent)]
     Archive(#[from] ArchiveError),
+    #[error(transparent)]
+    NoRoom(#[from] RoomError),
     #[error(transparent)]
     Version(#[from] BackupVersionError),
     #[error(transparent)]

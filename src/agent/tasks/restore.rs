@@ -233,7 +233,10 @@ fn verify(
     db: &Path,
 ) -> Result<(), TaskError> {
     // The size of a moment is known only now.
-    check_fits(file_size(db)?, &context.member, &context.paths())?;
+    let bytes = file_size(db)?;
+    check_fits(bytes, &context.member, &context.paths())?;
+    // The keeper makes the same check, but only after the other members have left.
+    disk::check_room(&context.paths().data, bytes)?;
     let state = files::read_state(&context.paths())?;
     check_backup_version(state.etcd_version.as_deref().unwrap_or_default(), db)?;
     if mode.is_datastore {
