@@ -21,7 +21,7 @@ const MANY_ROUNDS: usize = 15;
 const SHORT_LIFE: Duration = Duration::from_secs(600);
 /// A member of a short-lived family that lives so many times longer than usual was meant to stay.
 const LIFETIME_FACTOR: u32 = 10;
-/// In a long-lived family, so many times more deletions at once than usual are an accident.
+/// So many times more deletions at once than usual are an accident.
 const SURGE_FACTOR: usize = 3;
 
 /// How the members of a family were replaced.
@@ -105,7 +105,12 @@ impl<'a> Turnover<'a> {
 
     fn at_the_usual_age(&self) -> Vec<usize> {
         let longest = self.usual_lifetime() * LIFETIME_FACTOR + LONGEST_PAUSE;
-        self.replaced_deletions(|deletion| deletion.lifetime() <= longest)
+        let usual = median(self.rounds.iter().map(|deletion| self.deletions_around(deletion)));
+        // Objects that live for seconds go in greater numbers whenever their client is busier.
+        let is_in_surge = |deletion: &Deletion| {
+            deletion.lifetime() > MINUTE && self.deletions_around(deletion) > usual * SURGE_FACTOR
+        };
+        self.replaced_deletions(|deletion| deletion.lifetime() <= longest && !is_in_surge(deletion))
     }
 
     /// Where old members expire, as the records of builds do, age says nothing about an accident.

@@ -81,6 +81,18 @@ fn old_objects_that_expire_one_by_one_are_churn_and_many_at_once_are_not() {
 }
 
 #[test]
+fn many_objects_of_the_usual_age_that_go_at_once_are_an_accident() {
+    let keys = Vec::from_iter(runs(0..40));
+    let keys = Vec::from_iter(keys.iter().map(String::as_str));
+    let mut history = History::default();
+    for key in &keys[..10] {
+        history.create(&[key]).pass(300).delete(&[key]).pass(60);
+    }
+    history.create(&keys[10..]).pass(300).delete(&keys[10..]);
+    assert_eq!(history.lines(Verb::Deleted), ["30 objects deleted within 1 s: 30 configmaps"]);
+}
+
+#[test]
 fn what_a_plugin_keeps_for_each_pod_is_routine_also_when_an_accident_ends_the_pods() {
     let set = "statefulsets/shop/db";
     let policy = "net.example.com/policies/deny";
