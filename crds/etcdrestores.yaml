@@ -280,10 +280,7 @@ spec:
             - message: 'spec.to: a file has only one moment; name the EtcdBackup, or the directory or prefix of a continuous backup'
               rule: '!has(self.to) || !(has(self.node) ? self.node.path : has(self.s3) ? self.s3.path : has(self.abs) ? self.abs.path : has(self.gcs) ? self.gcs.path : '''').matches(''[.]db[.]zst([.]age)?$'')'
           status:
-            description: |-
-              Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this
-              object along with everything else written after the backup; in that case, see the Events and
-              `status.restored` of the EtcdCluster.
+            description: Observed state of the restore.
             nullable: true
             properties:
               message:

@@ -136,9 +136,7 @@ pub struct NodeBackup {
     pub path: String,
 }
 
-/// Observed state of the restore. Restoring the Kubernetes cluster's own datastore discards this
-/// object along with everything else written after the backup; in that case, see the Events and
-/// `status.restored` of the EtcdCluster.
+/// Observed state of the restore.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EtcdRestoreStatus {
