@@ -8,11 +8,13 @@ use etcd_operator_client::clock;
 use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
+use etcd_operator_node::control_plane::children;
 use etcd_operator_node::files::{read, stamp};
 use etcd_operator_node::host::has_address;
 use etcd_operator_node::peers::{self, ExpectedCluster};
 use etcd_operator_node::recover::retired;
 use etcd_operator_node::{identity, order};
+use etcd_operator_types::KeeperReason;
 use etcd_operator_types::inspection::{Data, FORMAT, Report};
 use etcd_operator_types::url::strict_address;
 
@@ -142,6 +144,10 @@ fn data_dirs(
                 data.member_id, data.cluster_id
             );
         }
+        let has_keeper_refused = matches!(report.reason.parse(), Ok(KeeperReason::DataCorrupt));
+        if data.is_own && data.problem.is_empty() && has_keeper_refused {
+            data.problem = format!("its keeper reports: {}", report.message);
+        }
         if let Some(required) = required
             && required.member == data.member_id
             && data.last_index < required.index
@@ -227,6 +233,7 @@ fn add_log(data: &mut Data, wal_dir: &Path) -> Result<(), wal::WalError> {
 fn add_database(data: &mut Data, dir: &Path) {
     let file = dir.join(DB_FILE);
     let before = stamp(&file);
+    let required = index_required_by_snapshot(dir, data.commit);
     let verified = Db::open(&file).and_then(|mut db| {
         data.revision = db.revision()?;
         db.verify()?;
@@ -249,7 +256,26 @@ fn add_database(data: &mut Data, dir: &Path) {
                 data.suspect = "its log has lost entries that were applied".into();
             }
         }
+        Ok(applied) if applied < required => {
+            data.problem = format!(
+                "its database is stale: it ends at index {applied}, although it had reached index \
+                 {required}"
+            );
+        }
         Ok(_) | Err(DbError::Busy) => {}
         Err(error) => data.problem = format!("its database {error}"),
     }
+}
+
+/// The index that the database must have reached, or 0. etcd replays the log only from its newest
+/// committed Raft snapshot, `TERM-INDEX.snap`. It replaces an older database with `INDEX.snap.db` if
+/// a leader has sent that, and panics otherwise.
+fn index_required_by_snapshot(dir: &Path, commit: u64) -> u64 {
+    let snap_dir = dir.join("member/snap");
+    let indexes = children(&snap_dir).into_iter().filter_map(|file| {
+        let (_, index) = file.file_name()?.to_str()?.strip_suffix(".snap")?.split_once('-')?;
+        u64::from_str_radix(index, 16).ok()
+    });
+    let newest = indexes.filter(|index| *index <= commit).max();
+    newest.filter(|index| !snap_dir.join(format!("{index:016x}.snap.db")).exists()).unwrap_or(0)
 }

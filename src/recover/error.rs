@@ -119,11 +119,15 @@ pub enum RecoverError {
 
     // The source of the data.
     #[error(
-        "this node has no data to recover from: {0}. `recover` without a subcommand tries damaged \
-         data and this node's backups too. If that finds nothing, run it on another node, or name a \
-         backup to `recover from-snapshot`"
+        "this node has no data to recover from: {0}. `recover` without a subcommand tries every \
+         source on this node"
     )]
     NoData(String),
+    #[error(
+        "this node has no data to recover from: {why}. Run `recover` on another node, or name a \
+         backup to `recover from-snapshot`.{former_data}"
+    )]
+    NoSource { why: String, former_data: String },
     #[error("cannot recover from this node: {0}")]
     NotSurvivor(String),
     #[error("nothing was changed{}", describe_losses(.0))]
@@ -137,7 +141,10 @@ pub enum RecoverError {
          use another backup, or see what `etcd-operator snapshot salvage` recovers"
     )]
     Unsound { name: String, source: DbError },
-    #[error("the directory has no backup that can be restored")]
+    #[error(
+        "the directory has no backup of etcd-operator that can be restored; for another tool's \
+         snapshot, name the file"
+    )]
     EmptyBackup,
     #[error("--backup {path} cannot be read: {why}. Correct that, or leave it out")]
     UnreadableBackup { path: PathBuf, why: String },
@@ -165,7 +172,7 @@ pub enum RecoverError {
     Failed(String),
     #[error(
         "{0}; nothing was changed, and the old data is still in place. If etcd cannot start on it, \
-         use `recover from-salvage`"
+         run `recover` without a subcommand, which now salvages it"
     )]
     SurvivorFailed(String),
     #[error("kube-controller-manager's {0}, and no data was changed; run this again as root")]

@@ -24,7 +24,7 @@ pub(crate) const START_OTHER_NODES: &str = "Start the other nodes, but only whil
     this one. The controller adds new members on them, up to the size of the EtcdCluster.";
 
 /// Follows a recovery until etcd serves, or the node is retired. The request of a recovery that has
-/// failed is removed.
+/// failed is removed, unless it was for the member's data: the next command then tries other sources.
 pub(crate) async fn follow(
     paths: &Paths,
     recovery: &Recovery,
@@ -32,11 +32,11 @@ pub(crate) async fn follow(
 ) -> Result<(), RecoverError> {
     let finished = wait_for_keeper(paths, recovery, console).await?;
     if finished.step == RecoveryStep::Failed {
+        if matches!(recovery.from, Source::Survivor { .. }) {
+            return Err(RecoverError::SurvivorFailed(describe(&finished)));
+        }
         request::forget(paths);
-        return Err(match recovery.from {
-            Source::Survivor { .. } => RecoverError::SurvivorFailed(describe(&finished)),
-            Source::Snapshot | Source::Retire => RecoverError::Failed(describe(&finished)),
-        });
+        return Err(RecoverError::Failed(describe(&finished)));
     }
     console.say(describe(&finished));
     if recovery.from == Source::Retire {

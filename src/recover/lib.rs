@@ -11,6 +11,7 @@ mod console;
 mod control_plane;
 pub mod error;
 mod follow;
+mod former_data;
 mod mode;
 mod preconditions;
 mod rebuild;

@@ -11,11 +11,11 @@ use clap::Args;
 use etcd_operator_backup::Identities;
 use etcd_operator_backup::datastore::{has_cluster, what_goes_back};
 use etcd_operator_etcd::wal;
-use etcd_operator_node::contract::{Paths, Recovery, Source};
+use etcd_operator_node::contract::{Paths, Recovery, RecoveryStep, Source};
 use etcd_operator_node::control_plane::children;
 use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_node::{ARCHIVE_LIMIT, disk, files};
-use etcd_operator_plan::sources::{Choice, Condition, Consent, Kind, Loss, Others};
+use etcd_operator_plan::sources::{Choice, Condition, Consent, History, Kind, Loss, Others};
 use etcd_operator_plan::survivor::{self, is_only_member, next_lineage, why_not_startable};
 use etcd_operator_salvage::Input;
 use etcd_operator_types::inspection::{Data, Report};
@@ -23,7 +23,6 @@ use etcd_operator_types::inspection::{Data, Report};
 use crate::console::Console;
 use crate::error::RecoverError;
 use crate::follow::{follow, print_next_steps};
-use crate::mode;
 use crate::preconditions::{
     DB_COPIES, check_others_gone, check_others_stopped, check_quorum_lost, check_recovered_once,
     check_space,
@@ -32,6 +31,7 @@ use crate::report::read_reports;
 use crate::request::{self, Lock, REBUILD_PREFIX};
 use crate::sources::{Evaluated, Evaluation, Sources, WORK_PREFIX};
 use crate::target::keeper_state;
+use crate::{former_data, mode};
 
 /// The flags of all commands that rebuild the cluster.
 #[derive(Args, Clone, Copy)]
@@ -53,6 +53,7 @@ pub(crate) struct Rebuild<'a> {
     console: Console,
     others: Others,
     other_reports: Vec<Report>,
+    has_offered_backups: bool,
     // These are dropped in this order.
     pub(crate) sources: Sources,
     work_dir: WorkDir,
@@ -106,6 +107,7 @@ impl<'a> Rebuild<'a> {
                 Others::MayHaveMore
             },
             other_reports: Vec::new(),
+            has_offered_backups: false,
             sources: Sources::new_in(&work_dir.0)?,
             work_dir,
             _lock: lock,
@@ -145,6 +147,24 @@ impl<'a> Rebuild<'a> {
         self.sources.add(member);
     }
 
+    /// Takes that offer back if the last recovery has failed on the same log. Not every damage can be
+    /// seen without running etcd.
+    pub(crate) fn withdraw_member_if_tried(&mut self) {
+        if let Some(last) = request::current(self.paths)
+            && own_data(self.report).is_some_and(|own| last.from == as_survivor(own))
+            && let Some(result) = keeper_state(self.paths).and_then(|state| state.recovery)
+            && result.id == last.id
+            && result.step == RecoveryStep::Failed
+            && let Some(member) = self.sources.all.last_mut()
+        {
+            member.source.condition = Condition::Unavailable;
+            member.problem = Some(format!(
+                "a recovery from it has failed ({}); only `recover from-survivor` tries it again",
+                result.message
+            ));
+        }
+    }
+
     /// Offers a salvage of the member's files, the backups on the node, and these further ones.
     pub(crate) async fn offer_salvage_and_backups(
         &mut self,
@@ -166,6 +186,7 @@ impl<'a> Rebuild<'a> {
             keys,
         };
         evaluation.add_to(&mut self.sources).await?;
+        self.has_offered_backups = true;
         // A salvage cannot see that the whole disk is an older copy. The keeper has recorded it.
         let required = keeper_state(self.paths).and_then(|state| state.required_index);
         let is_rolled_back = required.zip(own).is_some_and(|(required, own)| {
@@ -208,8 +229,7 @@ impl<'a> Rebuild<'a> {
     /// Shows the sources, makes the remaining checks on the best, and says what may be lost.
     pub(crate) fn propose(&self) -> Result<Proposal, RecoverError> {
         let chosen = self.sources.choose(self.others);
-        let (best, choice) =
-            chosen.ok_or_else(|| RecoverError::NoData(self.sources.problems().join("; ")))?;
+        let (best, choice) = chosen.ok_or_else(|| self.no_source())?;
         self.console.say(self.sources.table().trim_end());
         self.sources.problems().iter().for_each(|problem| self.console.say(problem));
         if let Some(salvaged) = &best.salvaged
@@ -223,9 +243,21 @@ impl<'a> Rebuild<'a> {
             None => (self.check_member()?, Vec::new()),
         };
         self.print_losses(&choice.losses);
+        if self.report.removed && best.source.history == History::Unproven {
+            self.console.say(former_data::advice(self.paths, self.report).trim_start());
+        }
         goes_back.iter().for_each(|line| self.console.say(line));
         let snapshot = best.snapshot.clone();
         Ok(Proposal { name: best.name.clone(), choice, lineage, goes_back, from, snapshot })
+    }
+
+    /// The refusal for when none of the sources can be used.
+    fn no_source(&self) -> RecoverError {
+        let why = self.sources.problems().join("; ");
+        if !self.has_offered_backups {
+            return RecoverError::NoData(why);
+        }
+        RecoverError::NoSource { why, former_data: former_data::advice(self.paths, self.report) }
     }
 
     /// Refuses if the keeper or the source knows of a recovery on another node.
@@ -247,11 +279,7 @@ impl<'a> Rebuild<'a> {
         let own = self.usable_files().map_err(RecoverError::NoData)?;
         let dir = self.paths.member_files(&own.name);
         check_space(self.paths, disk::size(&dir).map_err(RecoverError::file(&dir))?)?;
-        Ok(Source::Survivor {
-            member: own.member_id.clone(),
-            last_term: own.last_term,
-            last_index: own.last_index,
-        })
+        Ok(as_survivor(own))
     }
 
     /// Checks that the snapshot may replace the data. Returns what goes back with it.
@@ -356,6 +384,14 @@ impl<'a> Rebuild<'a> {
         request::submit(self.paths, &recovery, self.console)?;
         follow(self.paths, &recovery, self.console).await?;
         check_recovered_once(self.paths, self.report).await
+    }
+}
+
+fn as_survivor(own: &Data) -> Source {
+    Source::Survivor {
+        member: own.member_id.clone(),
+        last_term: own.last_term,
+        last_index: own.last_index,
     }
 }
 

@@ -143,6 +143,7 @@ impl Run<'_> {
         self.print_situation();
         rebuild.compare_with(&comparison.reports)?;
         rebuild.offer_member();
+        rebuild.withdraw_member_if_tried();
         rebuild.offer_salvage_and_backups(&salvage.backups, &salvage.identity.keys()).await?;
         self.outcome.add_sources(&rebuild.sources);
 
@@ -227,7 +228,8 @@ impl Run<'_> {
             Err(error) => Err(error),
         };
         // A request that has failed or was withdrawn is gone, and has changed no data.
-        let may_have_started = request::current(self.paths).is_some()
+        let may_have_started = request::current(self.paths)
+            .is_some_and(|open| open.from == Source::Snapshot)
             || matches!(result, Ok(()) | Err(RecoverError::PickedUpLate));
         if !may_have_started {
             control_plane.start_controller_manager()?;

@@ -43,6 +43,7 @@ impl Evaluation<'_> {
         }
         let has_salvage = run.sources.all.iter().any(|source| source.salvaged.is_some());
         if !has_salvage
+            && !run.is_member_surpassed()
             && run.intact_member().is_none()
             && let Some(salvaged) = run.salvage(None).await?
         {
@@ -165,7 +166,9 @@ impl Run<'_> {
             history = history_by_content(report);
             let is_continued = matches!(report.backup, Some(BackupUse::Continued { .. }));
             let starts_from_backup = report.source == salvage::Source::Backup;
-            if let Some(member) = self.intact_member() {
+            if self.is_member_surpassed() {
+                // The log adds nothing to the backup that is ahead of it.
+            } else if let Some(member) = self.intact_member() {
                 // etcd itself replays that log. The salvage only shows how far it leads.
                 if is_continued || !starts_from_backup {
                     member.source.revision = member.source.revision.max(report.revision);
@@ -215,6 +218,15 @@ impl Run<'_> {
             Err(error) => evaluated.problem = Some(error.to_string()),
         }
         Ok(Some(evaluated))
+    }
+
+    /// Whether a backup has gone on from the member's last committed write. The log may still count to
+    /// a higher revision, with proposals that another leader has replaced, so it must not be ranked.
+    fn is_member_surpassed(&self) -> bool {
+        self.sources.all.iter().any(|backup| {
+            backup.source.history == History::Current
+                && matches!(backup.relation, Some(BackupUse::Ahead { .. }))
+        })
     }
 
     /// The member's data as it is, if that is offered and has no damage.

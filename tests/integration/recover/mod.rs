@@ -1,6 +1,7 @@
 //! `etcd-operator recover` on the data of real etcd members.
 
 mod control_plane;
+mod dead_ends;
 mod guided;
 mod harness;
 mod inspect;
