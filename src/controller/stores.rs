@@ -69,6 +69,12 @@ pub(crate) async fn find_backup(
         let to = restore.spec.to.as_deref();
         if to.is_some() || !catalog.segments.is_empty() {
             catalog.window_of(Moment::from_api(to.unwrap_or_default())?, &TimeZone::UTC)?;
+            let is_own =
+                catalog.backups.last().is_some_and(|newest| newest.manifest.cluster_uid == uid);
+            if to.is_none() && is_own {
+                catalog
+                    .check_lineage(cluster.status.as_ref().map_or(0, |status| status.lineage))?;
+            }
             return Ok(url);
         }
         let cluster_id = cluster.status.as_ref().and_then(|status| status.cluster_id.clone());

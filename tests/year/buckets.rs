@@ -279,22 +279,39 @@ fn earlier_lineages_and_abandoned_histories_stay_for_a_window_and_then_expire() 
 }
 
 #[test]
-fn a_restored_copy_of_a_cluster_does_not_expire_the_original_that_still_records() {
+fn a_restored_copy_of_a_cluster_does_not_expire_its_original_even_when_that_stops() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
         bucket.owners.truncate(1);
         let copy = Etcd::new(Load::Silent);
         copy.restore();
         let _owner = Owner::start(&copy, &bucket.memory, Cap::Tenth, &[]);
-        clock::sleep(DAY).await;
-        for _ in 0..30 {
-            clock::sleep(MINUTE).await;
+        clock::sleep(HOUR).await;
+        bucket.owners.clear();
+        for _ in 0..32 {
+            clock::sleep(HOUR).await;
             let ends = Catalog::of(&bucket.store()).await.unwrap().ends();
             assert!(
                 [1, 2].iter().all(|lineage| ends.iter().any(|end| end.cluster.lineage == *lineage)),
                 "{ends:?}"
             );
         }
+    });
+}
+
+#[test]
+fn two_clusters_with_one_identity_are_reported_and_have_no_last_moment() {
+    simulate(async |random| {
+        let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
+        bucket.owners.truncate(1);
+        let twin = Etcd::new(Load::Busy);
+        // It starts behind the first cluster, and has overtaken it by the next listing.
+        (0..3).for_each(|_| twin.restore_by_hand());
+        let _owner = Owner::start(&twin, &bucket.memory, Cap::Tenth, &[]);
+        clock::sleep(HOUR).await;
+        assert!(bucket.report().message.contains("its own location"), "{:?}", bucket.report());
+        let refusal = fold(&bucket.store(), Moment::Latest).await.unwrap_err().to_string();
+        assert!(refusal.contains("at the same time"), "{refusal}");
     });
 }
 

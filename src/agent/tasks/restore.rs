@@ -172,6 +172,7 @@ async fn prepare(
     let keys = &context.agent.key.unseal(&request.sealed_identity)?;
     // A restore needs its space only briefly, and must not fail because backups have filled theirs.
     let reserve_percent = context.args().backup_reserve.min(DiskReserve::EVICTION_PERCENT);
+    backup.check_lineage(context.member.spec.lineage).await?;
     backup.unpack(keys, &unpacked, reserve_percent).await?;
     let db = unpacked.clone();
     let result = spawn_blocking(move || verify(&context, mode, &request, &db)).await;

@@ -81,6 +81,14 @@ impl PackedBackup {
         }
     }
 
+    /// Fails if the last moment of a continuous backup is wanted, and precedes the cluster's lineage.
+    pub(super) async fn check_lineage(&self, lineage: i64) -> Result<(), TaskError> {
+        if let Location::Moment(dir, Moment::Latest) = &self.location {
+            history::until_lineage_recorded(&Store::directory(dir)?, lineage).await?;
+        }
+        Ok(())
+    }
+
     /// Writes the plain snapshot to `to`, and leaves `reserve_percent` of the file system free.
     pub(super) async fn unpack(
         &self,

@@ -4,6 +4,7 @@ use std::fs::{DirBuilder, File};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_operator_etcd::db::Db;
@@ -16,7 +17,8 @@ use super::fold::{Fold, FoldError};
 use super::part::Part;
 use super::question::{Answer, Question};
 use super::segment::{Reader, Segment};
-use crate::encryption::Identities;
+use super::timeline::reached;
+use crate::encryption::{Identities, note_of};
 use crate::error::Error;
 use crate::manifest::Name;
 use crate::plain::{Expected, UnpackError, make_plain, unpack};
@@ -26,6 +28,8 @@ use crate::take::take_plain;
 
 /// The name of the result among the staged files.
 const FOLDED: &str = "out.db";
+/// A snapshot that a restarted recorder has asked for is expected within this time.
+const SNAPSHOT_AFTER_RESTART: Duration = Duration::from_secs(300);
 
 /// A chain in a store.
 #[derive(Clone, Debug)]
@@ -115,6 +119,26 @@ impl Chain {
             }
         }
         self.stage_files(store, out, space).await
+    }
+
+    /// The chain for a node that downloads only one snapshot, and so cannot ask a witness. Up to 0.4.0,
+    /// an encrypted recorder resumed without a comparison, and then took a snapshot. A chain across such
+    /// a joint starts at that snapshot instead, which has the earlier revisions unless it was compacted.
+    ///
+    /// # Errors
+    /// When a segment cannot be read.
+    pub async fn for_bundle(mut self, store: &Store) -> Result<Self, Error> {
+        let Some(witness) = self.witness.take() else { return Ok(self) };
+        let taken = reached(&witness.snapshot);
+        for resumed in witness.resumptions.iter().rev() {
+            let is_restart =
+                resumed.is_encrypted && taken.since(resumed.from) <= SNAPSHOT_AFTER_RESTART;
+            if is_restart && note_of(&store.get(&resumed.name()).await?).is_empty() {
+                self.segments.retain(|segment| segment.after >= resumed.after);
+                return Ok(Self { snapshot: witness.snapshot.clone(), ..self });
+            }
+        }
+        Ok(self)
     }
 
     /// Checks that it ends in the state of a later snapshot. A difference is a [`FoldError::Base`].

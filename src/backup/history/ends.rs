@@ -101,7 +101,11 @@ impl Catalog {
     /// here, or that it cannot be restored.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
-        self.other_cluster().into_iter().chain(self.unreachable()).collect()
+        let newest = self.backups.last().map(|backup| &backup.name);
+        let passed_over =
+            self.unfinished.iter().filter(|name| self.segments.is_empty() && Some(*name) > newest);
+        let passed_over = passed_over.map(|name| trace_of_unfinished(name).loss);
+        passed_over.chain(self.other_cluster()).chain(self.unreachable()).collect()
     }
 
     fn other_cluster(&self) -> Option<String> {
@@ -143,8 +147,13 @@ impl Catalog {
                 && !name.id.starts_with(MANUAL_RUN)
                 && !is_step(begun_by(name), window.until)
         };
-        let unfinished =
-            self.unfinished.iter().filter(|name| !is_routine(name)).map(trace_of_unfinished);
+        // Among periodic backups, one without a manifest has failed or is being written.
+        let is_continuous = !self.segments.is_empty();
+        let unfinished = self
+            .unfinished
+            .iter()
+            .filter(|name| is_continuous && !is_routine(name))
+            .map(trace_of_unfinished);
         self.traces_of_snapshots()
             .chain(unfinished)
             .chain(self.traces_of_segments())

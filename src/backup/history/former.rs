@@ -1,12 +1,9 @@
 //! The copy that a recorder has left on a node when it moved to another.
 
-use std::collections::BTreeSet;
-
 use etcd_operator_api::backup::{FormerRecording, Recording};
 
 use super::catalog::Catalog;
 use super::report::Summary;
-use super::tag::{family_in, family_of};
 use crate::error::Error;
 use crate::store::Store;
 
@@ -27,8 +24,6 @@ pub async fn former_copy(
     if let Some(error) = own.unread.take() {
         return Err(error);
     }
-    let families = BTreeSet::from_iter(own.manifests().map(family_of));
-    own.segments.retain(|segment, _| families.contains(family_in(&segment.tag)));
     let Some(last) = own.windows().pop() else { return Ok(None) };
     if last.last > request.expired_revision {
         Summary::of(&own).fill(&mut report);

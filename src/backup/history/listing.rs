@@ -28,17 +28,18 @@ impl Catalog {
         Ok(catalog)
     }
 
-    /// Lists the backups that are wanted, and all segments but those of the other backups. Segments
-    /// without any manifest may be all that is left of the newest history.
+    /// Lists the backups that are wanted, and the segments of their families. Files without any
+    /// manifest are left out, because in a shared store they may be another cluster's.
     ///
     /// # Errors
     /// When the store cannot be listed.
     pub async fn only(store: &Store, is_wanted: impl Fn(&Manifest) -> bool) -> Result<Self, Error> {
         let mut catalog = Self::of_snapshots(store).await?;
-        let unwanted = catalog.manifests().filter(|manifest| !is_wanted(manifest));
-        let foreign = BTreeSet::from_iter(unwanted.map(family_of));
         catalog.retain_snapshots(is_wanted);
-        catalog.add_segments(store, |tag| !foreign.contains(family_in(tag))).await?;
+        catalog.unusable.retain(|snapshot| snapshot.manifest.is_some());
+        catalog.unfinished.clear();
+        let families = BTreeSet::from_iter(catalog.manifests().map(family_of));
+        catalog.add_segments(store, |tag| families.contains(family_in(tag))).await?;
         Ok(catalog)
     }
 

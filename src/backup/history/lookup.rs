@@ -50,6 +50,23 @@ impl Catalog {
         Ok(window)
     }
 
+    /// Checks that the last moment of a continuous backup is not of a lineage before this one.
+    ///
+    /// # Errors
+    /// When it is. The text names that moment.
+    pub fn check_lineage(&self, lineage: i64) -> Result<(), Error> {
+        match self.ends().first() {
+            Some(end) if end.cluster.lineage < lineage && !self.segments.is_empty() => {
+                Err(Error::Config(format!(
+                    "the backup has nothing since the cluster's last restore or recovery. Wait for its \
+                     next snapshot; for the last moment before, set spec.to or pass --to {}",
+                    end.revision
+                )))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// Fails if a moment may as well mean another window, which has the same times as the chosen one.
     fn check_unambiguous(
         &self,
@@ -64,8 +81,19 @@ impl Catalog {
                 .unwrap_or_default()
         };
         if cluster(other) == cluster(chosen) {
-            let precedes = history_in(&other.tag) < history_in(&chosen.tag)
-                || other.last <= chosen.first && other.first < chosen.last;
+            if history_in(&other.tag) != history_in(&chosen.tag)
+                && !matches!(moment, Moment::Revision(_))
+            {
+                return Err(Error::Config(format!(
+                    "two histories were recorded here at the same time, by two etcds with one ID or \
+                     after the clock was set back: {}, and {}. Name a revision; for the end of the \
+                     second, pass --to {}",
+                    other.describe(zone),
+                    chosen.describe(zone),
+                    chosen.last
+                )));
+            }
+            let precedes = other.last <= chosen.first && other.first < chosen.last;
             if precedes && matches!(moment, Moment::Time(_)) {
                 return Err(Error::Config(format!(
                     "the recorder's clock was set back, and showed that time twice: in {}, and in \
@@ -219,6 +247,21 @@ impl Catalog {
             closed.iter().map(|segment| segment.last).fold(window.first, i64::max).min(window.last),
             open,
         )
+    }
+}
+
+/// Waits until the store's last moment is of this lineage, which may be only seconds old.
+///
+/// # Errors
+/// As for [`Catalog::check_lineage`].
+pub async fn until_lineage_recorded(store: &Store, lineage: i64) -> Result<(), Error> {
+    let started = tokio::time::Instant::now();
+    loop {
+        let checked = Catalog::of(store).await?.check_lineage(lineage);
+        if checked.is_ok() || started.elapsed() >= 2 * RECORDING_DELAY {
+            return checked;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

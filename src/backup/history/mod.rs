@@ -58,7 +58,7 @@ pub use extract::{despite_merges, extract, extract_end, extract_intact};
 pub use fold::FoldError;
 pub use former::former_copy;
 pub use jiff::tz::TimeZone;
-pub use lookup::until_recorded;
+pub use lookup::{until_lineage_recorded, until_recorded};
 pub use moment::{Moment, MomentError, local_zone};
 pub(crate) use newest::NewestHistory;
 pub use notice::Notice;

@@ -132,6 +132,7 @@ impl Recorded {
 }
 
 /// Where the stored segments of a tag end.
+#[derive(Clone)]
 pub(super) struct Position {
     pub(super) tag: String,
     /// It is 0 if there is no segment.

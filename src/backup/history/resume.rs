@@ -55,6 +55,20 @@ impl Recorder<'_> {
         recorded: &Recorded,
         position: &mut Position,
     ) -> Result<Resumed, Error> {
+        // After a failure, the recorder must still know where its own history ends.
+        let mut next = position.clone();
+        let resumed = self.open_watch(etcd, recorded, position, &mut next).await?;
+        *position = next;
+        Ok(resumed)
+    }
+
+    async fn open_watch(
+        &self,
+        etcd: &dyn Source,
+        recorded: &Recorded,
+        own: &Position,
+        position: &mut Position,
+    ) -> Result<Resumed, Error> {
         let newest = self.update_position(recorded, position).await?;
         // This is read after the listing, so it can be behind the store only if etcd has gone back.
         let (_, current) = etcd.revision(CALL_TIMEOUT).await?;
@@ -80,6 +94,9 @@ impl Recorder<'_> {
             .map(|backup| backup.manifest.revision)
             .fold(position.revision, i64::max);
         if let Relation::Diverged { revision } = relation {
+            if own.history() != position.history() {
+                check_no_twin(etcd, own, current).await?;
+            }
             self.begin_history(recorded, position, Notice::Diverged(revision))?;
         } else if current == own_end && current > EMPTY {
             // No missing revision would keep the new segments apart from what is stored.
@@ -184,6 +201,21 @@ impl Replay {
             relation => relation,
         }
     }
+}
+
+/// Fails if etcd still continues the recorder's own history, although another writer has begun one that
+/// etcd contradicts. Two clusters then have one identity, and would outbid each other for ever.
+async fn check_no_twin(etcd: &dyn Source, own: &Position, current: i64) -> Result<(), Error> {
+    if (EMPTY + 1..=current).contains(&own.revision)
+        && own.is_worth_comparing(current)
+        && let Some(replay) = replay(etcd, own.revision, CALL_TIMEOUT).await?
+        && replay.relation_to(own) == Relation::Continues
+    {
+        return Err(Error::Config(
+            "another etcd with this cluster's ID records here; give each its own location".into(),
+        ));
+    }
+    Ok(())
 }
 
 /// The last revisions up to the end of a segment, which may be empty.

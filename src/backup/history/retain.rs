@@ -9,7 +9,7 @@ use etcd_operator_types::Timestamp;
 use super::catalog::Catalog;
 use super::segment::Segment;
 use super::tag::{HistoryId, tag_of};
-use super::timeline::{Run, reached, recorded_since, timed_runs};
+use super::timeline::{LONGEST_PAUSE, Run, reached, recorded_since, timed_runs};
 use crate::manifest::Name;
 use crate::store::Backup;
 
@@ -70,9 +70,15 @@ pub(super) fn removals(own: &Catalog, limits: &Limits<'_>) -> Vec<Removal> {
     let expiry = Expiry { own, limits, runs: runs_by_rank(own, &ranks) };
     let mut all = Vec::new();
     let mut kept = Vec::new();
+    let mut pinned = Vec::new();
     for (index, part) in parts.iter().enumerate() {
         let next = parts.iter().skip(index + 1).find(|later| later.snapshot.is_some());
-        if next.is_some_and(|next| expiry.has_expired(part, next)) {
+        if let Some(next) = next.filter(|next| expiry.has_outlived(part, next)) {
+            // The successor's first snapshot stays too, because only it shows the overlap.
+            pinned.extend(part.snapshot.into_iter().chain(next.snapshot));
+        }
+        let is_pinned = part.snapshot.is_some_and(|snapshot| pinned.contains(&snapshot));
+        if !is_pinned && next.is_some_and(|next| expiry.has_expired(part, next)) {
             all.push(part.removal(Cause::Expired));
         } else {
             kept.push(part);
@@ -95,7 +101,7 @@ impl Expiry<'_> {
     fn has_expired(&self, part: &Part<'_>, next: &Part<'_>) -> bool {
         let is_replaced = match part.snapshot {
             _ if next.rank == part.rank => true,
-            Some(last) => self.is_predecessor(last) && !self.is_still_recorded(part.rank),
+            Some(last) => self.is_predecessor(last),
             // Segments without a snapshot may belong to a damaged one, which can be copied back.
             None => !self.own.has_damaged,
         };
@@ -111,15 +117,15 @@ impl Expiry<'_> {
             || other.cluster_uid == current.cluster_uid && other.lineage < current.lineage
     }
 
-    /// Whether a history ends within a window of the current one's end. The original of a cluster that
-    /// was restored onto other machines goes on recording into their common bucket.
-    fn is_still_recorded(&self, rank: usize) -> bool {
-        let end = |runs: &Vec<Run<'_>>| runs.last().map(|run| run.whole.until);
-        let current = self.runs.values().next_back().and_then(end);
-        let both = self.runs.get(&rank).and_then(end).zip(current);
-        both.is_some_and(|(other, current)| {
-            other.since(current).max(current.since(other)) < self.limits.window
-        })
+    /// Whether a part is the last of a history that was still recorded after the next one began. It is
+    /// then of another living cluster: the original of a copy that was restored onto other machines.
+    fn has_outlived(&self, part: &Part<'_>, next: &Part<'_>) -> bool {
+        let is_last = part.snapshot.is_some() && part.rank != next.rank;
+        let last_run = self.runs.get(&part.rank).and_then(|runs| runs.last());
+        is_last
+            && last_run
+                .zip(next.snapshot)
+                .is_some_and(|(run, first)| run.whole.until.since(reached(first)) > LONGEST_PAUSE)
     }
 
     /// The time that was recorded since a part's snapshot, in its history and in all later ones.

@@ -10,7 +10,7 @@ use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
 
 use super::error::SnapshotError;
-use super::rows::{Row, print, print_damage};
+use super::rows::{NO_BACKUPS, Row, print, print_damage};
 
 #[derive(Args)]
 pub(super) struct List {
@@ -37,6 +37,9 @@ impl List {
             print_windows(&catalog);
             print_damage(&damage);
             warn(&catalog);
+        }
+        if listing.backups.is_empty() {
+            errln!("{}: {NO_BACKUPS}", self.dir.display());
         }
         for (name, error) in &listing.damaged {
             errln!("{}: {error}", self.dir.join(name.data()).display());

@@ -7,6 +7,9 @@ use etcd_operator_backup::{Backup, Manifest, Verified};
 use etcd_operator_command::output::{Format, Output, errln, outln, size, table};
 use serde_json::{Value, json};
 
+pub(super) const NO_BACKUPS: &str = "no backups found; files without a manifest, such as the snapshots \
+    of etcdctl, are skipped: name them to `snapshot verify`";
+
 /// A backup or snapshot.
 pub(super) struct Row {
     pub(super) file: String,

@@ -19,7 +19,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::read::{open, walk, with_bar};
-use super::rows::{Row, print, print_damage};
+use super::rows::{NO_BACKUPS, Row, print, print_damage};
 use super::usage::PACKED;
 
 #[derive(Args)]
@@ -51,26 +51,30 @@ impl Verify {
         let mut all_intact = true;
         for path in &self.paths {
             if !path.is_dir() {
-                files.push(path.clone());
+                files.push((path.clone(), None));
                 continue;
             }
             let store = Store::directory(path)?.with_keys(keys.clone());
-            let listing = store.list().await?;
             all_intact &= verify_history(&store, &self.temp_dir).await?;
+            let listing = store.list().await?;
             if listing.backups.is_empty() {
-                errln!("{}: no backups found", path.display());
+                errln!("{}: {NO_BACKUPS}", path.display());
                 all_intact = false;
             }
-            files.extend(listing.backups.iter().map(|backup| path.join(backup.name.data())));
+            files.extend(listing.backups.iter().map(|backup| {
+                (path.join(backup.name.data()), Some(path.join(backup.name.manifest())))
+            }));
             for (_, error) in listing.damaged {
                 errln!("{error}");
                 all_intact = false;
             }
         }
         let mut rows = Vec::new();
-        for file in files {
+        for (file, listed_manifest) in files {
             match verify_file(&file, keys, &self.temp_dir).await {
                 Ok(row) => rows.push(row),
+                // It was pruned since the listing.
+                Err(_) if listed_manifest.as_ref().is_some_and(|manifest| !manifest.exists()) => {}
                 Err(error) => {
                     errln!("{}: {error}", file.display());
                     all_intact = false;
@@ -87,7 +91,8 @@ impl Verify {
 async fn verify_history(store: &Store, temp_dir: &Path) -> Result<bool, SnapshotError> {
     let mut catalog = Catalog::of(store).await?;
     if catalog.segments.is_empty() {
-        return Ok(catalog.unreachable().inspect(|why| errln!("{why}")).is_none());
+        warn(&catalog);
+        return Ok(catalog.unreachable().is_none());
     }
     let damage = catalog.drop_damaged(store).await?;
     print_damage(&damage);

@@ -50,7 +50,7 @@ pub(crate) async fn sign_moment(
     let (chain, bundle) = despite_merges(|| async move {
         let chains = catalog(store, restore, cluster).await?.chains(moment, &TimeZone::UTC)?;
         let none = || Error::Config("no snapshot leads to that moment".into());
-        let chain = chains.into_iter().next().ok_or_else(none)?;
+        let chain = chains.into_iter().next().ok_or_else(none)?.for_bundle(store).await?;
         chain.bundle(store, clock::now()).await.map(|bundle| (chain, bundle))
     })
     .await?;

@@ -2,8 +2,11 @@
 //! they were made.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
 
-use etcd_operator_backup::Identities;
+use etcd_operator_backup::history::{Catalog, Moment, TimeZone};
+use etcd_operator_backup::{DiskReserve, Identities, Store};
 use etcd_operator_etcd::db::{Db, DbError, field};
 
 use super::commands::{snapshot, text};
@@ -21,13 +24,17 @@ fn content(dir: &str, flags: &[&str]) -> String {
     let out = tempfile::tempdir().unwrap();
     let file = out.path().join("out.db");
     snapshot(&[&["get", dir, text(&file), "-i", KEY], flags].concat(), 0, "");
+    count_keys(&file)
+}
+
+fn count_keys(file: &Path) -> String {
     let mut counts = BTreeMap::<String, usize>::new();
     let count = |_: &[u8], record: &[u8]| {
         let key = String::from_utf8_lossy(field(record, 1)[0]);
         *counts.entry(key.split('/').next().unwrap().into()).or_default() += 1;
         Ok(())
     };
-    Db::open(&file).unwrap().records::<DbError>(b"key", count).unwrap();
+    Db::open(file).unwrap().records::<DbError>(b"key", count).unwrap();
     Vec::from_iter(counts.iter().map(|(prefix, count)| format!("{count} {prefix}"))).join(", ")
 }
 
@@ -64,4 +71,55 @@ fn a_later_snapshot_with_a_lower_revision_is_not_passed_over() {
     snapshot(&["get", dir, text(&out.path().join("out.db")), "-i", KEY], 1, "name its file");
     snapshot(&["verify", dir, "-i", KEY], 1, "--to 26");
     assert_eq!(content(dir, &["--to", "26"]), "5 common, 20 old");
+}
+
+fn copy_of(fixture: &str) -> tempfile::TempDir {
+    let copy = tempfile::tempdir().unwrap();
+    let args = ["-rT", &format!("{FIXTURES}/{fixture}"), text(copy.path())];
+    assert!(Command::new("cp").args(args).status().unwrap().success());
+    copy
+}
+
+#[tokio::test]
+async fn a_node_that_gets_only_one_snapshot_mixes_no_histories_either() {
+    for (name, expected) in [("mixed", "5 common, 30 new"), ("resumed", "5 common, 10 new, 20 old")]
+    {
+        let dir = copy_of(&format!("format-3/{name}"));
+        let store = Store::directory(dir.path()).unwrap();
+        let chains =
+            Catalog::of(&store).await.unwrap().chains(Moment::Revision(36), &TimeZone::UTC);
+        let chain = chains.unwrap().remove(0).for_bundle(&store).await.unwrap();
+        let out = dir.path().join("out.db");
+        let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
+        let staged = chain.stage(&store.with_keys(keys()), &out, &space).await.unwrap();
+        staged.write(&out).await.unwrap();
+        assert_eq!(count_keys(&out), expected);
+    }
+}
+
+#[tokio::test]
+async fn in_a_shared_store_the_lineage_shows_a_loss_and_files_without_an_owner_do_not() {
+    let dir = copy_of("format-3/resumed");
+    for stray in [
+        "20990101T000000Z-run-1.db.zst",
+        "history/ab-000000000007-000000000009-4000000000000-4000000000001.log.zst",
+    ] {
+        std::fs::write(dir.path().join(stray), "").unwrap();
+    }
+    let catalog = Catalog::only(&Store::directory(dir.path()).unwrap(), |_| true).await.unwrap();
+    assert_eq!(catalog.unreachable(), None);
+    catalog.check_lineage(1).unwrap();
+    assert!(catalog.check_lineage(2).unwrap_err().to_string().ends_with("--to 46"));
+}
+
+#[test]
+fn files_without_a_manifest_are_skipped_with_a_word() {
+    let dir = copy_of("format-1/backups");
+    std::fs::write(dir.path().join("20990101T000000Z-run-1.db.zst"), "").unwrap();
+    snapshot(&["verify", text(dir.path())], 0, "has no manifest");
+
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("snapshot.db"), "").unwrap();
+    snapshot(&["list", text(dir.path())], 0, "are skipped");
+    snapshot(&["verify", text(dir.path())], 1, "are skipped");
 }
