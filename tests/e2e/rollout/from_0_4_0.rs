@@ -6,15 +6,16 @@ use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::{ApiServerEtcd, Options};
 use sha2::{Digest as _, Sha256};
 
-use crate::support::Fixture;
-use crate::support::objects::status;
+use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record_changes};
+use crate::support::objects::{get, status};
+use crate::support::{Fixture, space};
 
 const LIMIT: Duration = Duration::from_secs(600);
 
 /// The members of a new pivot have labels that those of 0.4.0 lack.
 #[test]
 #[ignore = "needs a test bed"]
-fn the_upgrade_restarts_no_member() {
+fn the_upgrade_restarts_no_member_and_a_restore_does_not_undo_it() {
     let options = Options { nodes: 1, api_server_etcd: ApiServerEtcd::All, ..Options::default() };
     let fixture = Fixture::up(&options);
     fixture.bed.install_release("6742636").unwrap();
@@ -28,6 +29,10 @@ fn the_upgrade_restarts_no_member() {
     let keeper_binary =
         || status(&fixture, "etcdmember", "kube-etcd-cp1")["keeper"]["binary"].take();
     let before = member();
+    until_nodes_record_changes(&fixture, 1);
+    create_marker(&fixture, "before-the-backup");
+    let moment = space::revision(&fixture).to_string();
+    create_marker(&fixture, "after-the-backup");
 
     fixture.bed.install().unwrap();
     let binary = std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap();
@@ -40,4 +45,11 @@ fn the_upgrade_restarts_no_member() {
         status.is_object() && status["message"].as_str().is_none_or(str::is_empty)
     });
     assert_eq!(member(), before);
+
+    let controller = || get(&fixture, "deployment", "etcd-operator-controller")["spec"].take();
+    let upgraded = controller();
+    let restore = ["restore", "default", "--to", &moment, "--may-lose-writes"];
+    fixture.plugin(&restore, 0, &["is restored", "image: as before"]);
+    assert_has_backup(&fixture);
+    assert_eq!(controller(), upgraded);
 }
