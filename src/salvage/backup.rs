@@ -6,6 +6,7 @@
 //! replaces that result only if [`compare`] finds one history, and if nothing gets worse.
 
 mod compare;
+mod shared;
 
 use std::fs::File;
 use std::path::Path;
@@ -15,6 +16,7 @@ use etcd_operator_etcd::overlap::Relation;
 use etcd_operator_etcd::wal::Entries;
 
 use self::compare::Comparison;
+use self::shared::SharedPuts;
 use crate::error::Error;
 use crate::evidence::Evidence;
 use crate::log::Start;
@@ -45,10 +47,15 @@ pub(crate) fn salvage(member: Member<'_>, pages: &Pages, output: &Output) -> Res
 
     let comparison =
         Comparison::of(&member, &pages.records, &alone.outcome.keys, &joined.outcome.log);
-    let candidates = Candidates { member, alone, joined, comparison };
+    let shared = SharedPuts::find(&pages.records, &joined.evidence.log)?;
+    let candidates = Candidates { member, alone, joined, comparison, shared };
     let relation = candidates.relation();
     let best = candidates.choose(&relation)?;
-    Ok(Report { backup: Some(relation), ..output.write(best.outcome, &best.evidence)? })
+    Ok(Report {
+        backup: Some(relation),
+        last_shared_put: shared.map(|shared| shared.last),
+        ..output.write(best.outcome, &best.evidence)?
+    })
 }
 
 /// A possible result, with the files from which its small buckets and its leases are taken.
@@ -70,6 +77,7 @@ struct Candidates<'a> {
     /// The backup, continued with the member's files as if they were of one history.
     joined: Attempt<'a>,
     comparison: Comparison,
+    shared: Option<SharedPuts>,
 }
 
 impl<'a> Candidates<'a> {
@@ -96,11 +104,19 @@ impl<'a> Candidates<'a> {
     /// A higher revision and equal content are not enough: a backup has both if the member was just
     /// restored to an earlier moment of it. The backup must have a write of the member's own log.
     fn is_backup_ahead(&self) -> bool {
-        let is_of_this_log = self.comparison.first_from_log.is_some();
+        let is_of_this_log = self.comparison.first_from_log.is_some() || self.lags_by_shared_puts();
         // Without a log that cannot be told, and every result is partial.
         let continues_database =
             self.member.evidence.log.is_missing() && self.is_equal_at(self.member.revision());
         self.backup_revision() > self.member.revision() && (is_of_this_log || continues_database)
+    }
+
+    /// Whether the log alone shows that the member lags. An only voter never does, and the records of a
+    /// complete replay are better evidence.
+    fn lags_by_shared_puts(&self) -> bool {
+        self.member.other_voters > 0
+            && self.member.complete().is_none()
+            && self.shared.is_some_and(|shared| shared.ends_log || shared.has_later_put)
     }
 
     fn is_equal_at(&self, revision: i64) -> bool {
@@ -176,6 +192,7 @@ impl<'a> Candidates<'a> {
                 && outcome.log.ends_at.is_some_and(|end| self.is_equal_at(end))
         };
         self.member.complete().is_some()
+            || self.shared.is_some_and(|shared| shared.ends_log)
             || self.member.outcome.iter().chain([&self.joined.outcome]).any(ends_with_equal_write)
     }
 

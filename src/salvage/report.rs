@@ -31,6 +31,9 @@ pub struct Report {
     pub backup: Option<BackupUse>,
     /// The number of other voters in the member's cluster. They may have later writes.
     pub other_voters: usize,
+    /// The last revision in which the backup has a put of the member's log, if there are several.
+    #[serde(skip)]
+    pub last_shared_put: Option<i64>,
 }
 
 /// How a backup relates to a member's files. `revision` is the backup's last one, and `at` the first

@@ -95,6 +95,7 @@ fn write_snapshot(
         doubts,
         backup: None,
         other_voters: 0,
+        last_shared_put: None,
     })
 }
 

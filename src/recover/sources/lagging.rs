@@ -14,7 +14,7 @@ use etcd_operator_salvage::{BackupUse, Doubt, Input, Report, Source, salvage};
 
 use super::backup::Backup;
 
-/// A backup whose end has no known relation to the member's files.
+/// A backup whose end is not shown to have all of the member's writes.
 pub(super) struct Comparison<'a> {
     pub(super) files: &'a Input,
     pub(super) backup: &'a Backup,
@@ -29,15 +29,22 @@ impl Comparison<'_> {
     /// Revises the report of the salvage with the backup's end, if an earlier moment has evidence.
     /// With [`BackupUse::Ahead`], the new report describes the backup's end.
     pub(super) async fn revise(&self, report: &Report) -> Option<Report> {
-        let Some(BackupUse::Unknown { revision }) = report.backup else { return None };
+        let revision = match report.backup {
+            Some(BackupUse::Unknown { revision }) => revision,
+            Some(BackupUse::Ahead { revision }) if !report.complete => revision,
+            _ => return None,
+        };
         let own_revision = self.member_revision(report).await.filter(|own| *own < revision)?;
         let earlier = self.work_dir.join("earlier.db");
         self.backup.unpack_at(own_revision, self.keys, &earlier).await?;
         let joined = self.salvage(self.files, &earlier)?;
+        let shares_puts = joined.last_shared_put.is_some();
         let relation = match joined.backup.as_ref()? {
             // The histories may have parted in the later revisions, which were not compared.
             BackupUse::Continued { .. } if joined.revision > own_revision => return None,
-            BackupUse::Continued { .. } if self.may_be_restored_from(&earlier) => return None,
+            BackupUse::Continued { .. } if !shares_puts && self.may_be_restored_from(&earlier) => {
+                return None;
+            }
             BackupUse::Continued { .. } | BackupUse::Ahead { .. } => {
                 return self.report_of_end(joined, revision);
             }
@@ -52,15 +59,19 @@ impl Comparison<'_> {
     async fn member_revision(&self, report: &Report) -> Option<i64> {
         let salvaged = (report.source != Source::Backup).then_some(report.revision);
         if report.doubts.iter().any(|doubt| matches!(doubt, Doubt::LogNotReplayed { .. })) {
-            return self.replay_on_start().await.max(salvaged);
+            for start in self.backup.first_revision().into_iter().chain(report.last_shared_put) {
+                if let Some(replayed) = self.replay_on(start).await {
+                    return salvaged.max(Some(replayed));
+                }
+            }
         }
         salvaged
     }
 
-    /// The revision to which the member's files lead from the start of the window.
-    async fn replay_on_start(&self) -> Option<i64> {
+    /// The revision to which the member's files lead from an earlier one of the window.
+    async fn replay_on(&self, revision: i64) -> Option<i64> {
         let start = self.work_dir.join("start.db");
-        self.backup.unpack_at(self.backup.first_revision()?, self.keys, &start).await?;
+        self.backup.unpack_at(revision, self.keys, &start).await?;
         let joined = self.salvage(self.files, &start);
         let _ = fs::remove_file(start);
         joined.filter(is_continued).map(|joined| joined.revision)
