@@ -13,6 +13,10 @@ use crate::sandbox::{Process, entries, text};
 use crate::sequence::{BackupDamage, Encryption};
 use crate::wait::until;
 
+/// `snapshot save` gives etcd a few seconds to answer its first requests, which may be too few on a
+/// busy machine. A sequence starts it again at most so many times.
+const SLOW_STARTS: usize = 10;
+
 pub enum Recorder {
     Running(Process),
     /// It starts again with the members.
@@ -61,18 +65,27 @@ impl World<'_> {
         });
         self.recorded.extend(contents.restorable);
         if process.has_exited() {
-            self.journal.command("snapshot save", process.log());
+            let log = process.log();
+            if self.excuse_slow_start(&log) {
+                return self.restart_recorder();
+            }
+            self.journal.command("snapshot save", log);
             self.journal.violation(Violation::RecorderGaveUp, "the cluster is serving");
             self.recorder = Recorder::Away;
         }
     }
 
-    pub(super) fn take_nightly_backup(&self) {
+    pub(super) fn take_nightly_backup(&mut self) {
         // A manifest has whole seconds, and no real restore fits between two backups of one second.
         let second = Timestamp::now().as_second();
         until("the next second", || Timestamp::now().as_second() > second);
-        let answer = self.ask("snapshot save", &self.save_args(&self.nightly.dir));
-        assert!(answer.is_success(), "no backup was taken");
+        loop {
+            let answer = self.ask("snapshot save", &self.save_args(&self.nightly.dir));
+            if answer.is_success() {
+                return;
+            }
+            assert!(self.excuse_slow_start(&answer.stderr), "no backup was taken");
+        }
     }
 
     /// Returns whether there was a file to damage.
@@ -85,6 +98,16 @@ impl World<'_> {
         let destroyed = &before - &self.continuous.contents(&self.truth).restorable;
         self.recorded = &self.recorded - &destroyed;
         true
+    }
+
+    /// Whether a failed command may be started again, because a timeout is all that it has reported.
+    fn excuse_slow_start(&mut self, log: &str) -> bool {
+        self.slow_starts += 1;
+        self.journal.count("failed start of snapshot save");
+        let first_report = log.lines().find(|line| !line.starts_with("Warning: "));
+        first_report.is_some_and(|line| line.starts_with("etcd-operator: "))
+            && log.contains("no response within")
+            && self.slow_starts <= SLOW_STARTS
     }
 
     fn save_args(&self, dir: &Path) -> Vec<String> {
