@@ -236,18 +236,19 @@ fn add_database(data: &mut Data, dir: &Path) {
     let required = index_required_by_snapshot(dir, data.commit);
     let verified = Db::open(&file).and_then(|mut db| {
         data.revision = db.revision()?;
-        db.verify()?;
-        db.applied_index()
+        db.verify()
     });
+    // Even a damaged database may show that the log has lost its end.
+    let applied = Db::open(&file).and_then(|mut db| db.applied_index());
     // The pages that a running etcd rewrites meanwhile only look damaged.
     if !data.problem.is_empty() || stamp(&file) != before {
         return;
     }
     // A running etcd may have appended to the log since that was read.
     let log_end = || wal::position(&dir.join("member/wal")).map_or(0, |end| end.last_index);
-    match verified {
+    match (applied, verified) {
         // etcd panics if it has to start a cluster from such data, and the log is no evidence either.
-        Ok(applied) if applied > data.last_index && applied > log_end() => {
+        (Ok(applied), _) if applied > data.last_index && applied > log_end() => {
             data.problem = format!(
                 "its log ends at index {}, although its database has reached index {applied}",
                 data.last_index
@@ -256,14 +257,14 @@ fn add_database(data: &mut Data, dir: &Path) {
                 data.suspect = "its log has lost entries that were applied".into();
             }
         }
-        Ok(applied) if applied < required => {
+        (Ok(applied), Ok(())) if applied < required => {
             data.problem = format!(
                 "its database is stale: it ends at index {applied}, although it had reached index \
                  {required}"
             );
         }
-        Ok(_) | Err(DbError::Busy) => {}
-        Err(error) => data.problem = format!("its database {error}"),
+        (Ok(_), Ok(())) | (Err(DbError::Busy), _) | (_, Err(DbError::Busy)) => {}
+        (_, Err(error)) | (Err(error), _) => data.problem = format!("its database {error}"),
     }
 }
 

@@ -10,6 +10,7 @@ use etcd_operator_node::contract::Paths;
 use etcd_operator_node::control_plane::{
     ApiServer, ApiServerError, Processes, end_processes, restart_api_servers,
 };
+use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_node::{files, relay};
 use etcd_operator_types::inspection::Report;
 use etcd_operator_types::url;
@@ -51,8 +52,14 @@ impl<'a> ControlPlane<'a> {
     pub(crate) async fn stop_controller_manager(&self) -> Result<(), RecoverError> {
         move_manifest(&self.manifest(), &self.stopped_manifest())?;
         if self.is_controller_manager_stopped() {
-            let running =
+            let mut running =
                 Processes::of_machine(Path::new(ROOT)).on_host_network(CONTROLLER_MANAGER);
+            // That of another cluster has another kubeconfig.
+            if let Ok(Some(manifest)) = Manifest::read(&self.stopped_manifest())
+                && let Some(own) = manifest.arguments().get("kubeconfig")
+            {
+                running.retain(|process| process.arguments().get("kubeconfig") == Some(own));
+            }
             end_processes(&running).await?;
         }
         Ok(())
@@ -79,7 +86,7 @@ impl<'a> ControlPlane<'a> {
         })
     }
 
-    fn is_controller_manager_stopped(&self) -> bool {
+    pub(crate) fn is_controller_manager_stopped(&self) -> bool {
         self.stopped_manifest().exists() && !self.manifest().exists()
     }
 

@@ -261,6 +261,15 @@ fn describe_losses(losses: &[Loss]) -> String {
 }
 
 impl RecoverError {
+    /// Whether a backup could not be unpacked only because the disk is full.
+    pub(crate) fn is_lack_of_space(&self) -> bool {
+        let (Self::History(source) | Self::Unpack(UnpackError::Snapshot { source, .. })) = self
+        else {
+            return false;
+        };
+        matches!(source, etcd_operator_backup::Error::NoSpace(_))
+    }
+
     /// For `map_err`: attaches the path to an IO error.
     pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }

@@ -177,6 +177,9 @@ impl<'a> Rebuild<'a> {
         let mut found_backups = children(&self.paths.backups());
         found_backups.retain(|dir| !children(dir).is_empty() && !named_backups.contains(dir));
         self.console.say("Reading this node's data and the backups ...");
+        let paths = self.paths.clone();
+        let report = self.report.clone();
+        self.sources.check = Some(Box::new(move |file| check_content(&paths, &report, file)));
         let evaluation = Evaluation {
             member: &self.report.node,
             cluster_id: Some(self.report.cluster_id.clone()),
@@ -288,16 +291,13 @@ impl<'a> Rebuild<'a> {
         best: &Evaluated,
         snapshot: &Path,
     ) -> Result<Vec<String>, RecoverError> {
-        let Report { namespace, cluster, etcd_version, own_endpoint, .. } = self.report;
+        let Report { namespace, cluster, own_endpoint, .. } = self.report;
         // The snapshot is already one of the copies.
         let bytes = snapshot.metadata().map_err(RecoverError::file(snapshot))?.len();
         check_space(self.paths, bytes / DB_COPIES)?;
-        check_backup_version(etcd_version, snapshot)?;
-        if !mode::of_node(self.paths, Some(own_endpoint)).is_datastore {
-            return Ok(Vec::new());
-        }
-        has_cluster(snapshot, namespace, cluster, None)?;
-        if best.source.kind != Kind::Backup {
+        check_content(self.paths, self.report, snapshot)?;
+        let is_datastore = mode::of_node(self.paths, Some(own_endpoint)).is_datastore;
+        if !is_datastore || best.source.kind != Kind::Backup {
             return Ok(Vec::new());
         }
         what_goes_back(snapshot, namespace, cluster)
@@ -381,10 +381,19 @@ impl<'a> Rebuild<'a> {
         // From here on the work directory is the keeper's.
         drop(self.sources);
         drop(self.work_dir);
-        request::submit(self.paths, &recovery, self.console)?;
+        request::submit(self.paths, &recovery, self.report, self.console)?;
         follow(self.paths, &recovery, self.console).await?;
         check_recovered_once(self.paths, self.report).await
     }
+}
+
+/// Checks that the node's etcd can start on a snapshot, and that a datastore keeps its EtcdCluster.
+fn check_content(paths: &Paths, report: &Report, snapshot: &Path) -> Result<(), RecoverError> {
+    check_backup_version(&report.etcd_version, snapshot)?;
+    if mode::of_node(paths, Some(&report.own_endpoint)).is_datastore {
+        has_cluster(snapshot, &report.namespace, &report.cluster, None)?;
+    }
+    Ok(())
 }
 
 fn as_survivor(own: &Data) -> Source {

@@ -6,6 +6,8 @@ use etcd_operator_client::{clock, unique_id};
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{FORMAT, Paths, Recovery, Source};
 use etcd_operator_node::files::{read, write};
+use etcd_operator_types::inspection::Report;
+use serde::{Deserialize, Serialize};
 
 use crate::console::Console;
 use crate::error::RecoverError;
@@ -69,14 +71,30 @@ pub(crate) fn check_keeper(paths: &Paths) -> Result<(), RecoverError> {
     }
 }
 
+/// A request as the commands write it. The keeper ignores the added field.
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Stored {
+    #[serde(flatten)]
+    recovery: Recovery,
+    former_endpoints: Vec<String>,
+}
+
+/// The members' client URLs at the time of the request. The keeper forgets them when it is done.
+pub(crate) fn former_endpoints(paths: &Paths) -> Option<Vec<String>> {
+    Some(read::<Stored>(&paths.recovery_request()).ok()??.former_endpoints)
+}
+
 /// Hands the request to the keeper.
 pub(crate) fn submit(
     paths: &Paths,
     recovery: &Recovery,
+    report: &Report,
     console: Console,
 ) -> Result<(), RecoverError> {
     let file = paths.recovery_request();
-    write(&file, recovery).map_err(RecoverError::file(&file))?;
+    let stored = Stored { recovery: recovery.clone(), former_endpoints: report.endpoints.clone() };
+    write(&file, &stored).map_err(RecoverError::file(&file))?;
     console.say(format!(
         "requested as {}. The keeper starts after 10s without quorum, and continues if this \
          command is interrupted",

@@ -223,6 +223,7 @@ impl Run<'_> {
         let Some(control_plane) = self.control_plane.as_ref().filter(|_| is_partial) else {
             return rebuild.carry_out(proposal).await;
         };
+        let was_stopped = control_plane.is_controller_manager_stopped();
         let result = match control_plane.stop_controller_manager().await {
             Ok(()) => rebuild.carry_out(proposal).await,
             Err(error) => Err(error),
@@ -231,7 +232,7 @@ impl Run<'_> {
         let may_have_started = request::current(self.paths)
             .is_some_and(|open| open.from == Source::Snapshot)
             || matches!(result, Ok(()) | Err(RecoverError::PickedUpLate));
-        if !may_have_started {
+        if !may_have_started && !was_stopped {
             control_plane.start_controller_manager()?;
         }
         result
@@ -248,9 +249,9 @@ impl Run<'_> {
         follow(self.paths, recovery, self.console).await?;
         self.outcome.lineage = Some(*lineage);
         let was_serving = self.report.quorum.is_some();
-        if !was_serving {
-            check_recovered_once(self.paths, self.report).await?;
-        }
+        let endpoints =
+            request::former_endpoints(self.paths).unwrap_or_else(|| self.report.endpoints.clone());
+        check_recovered_once(self.paths, &Report { endpoints, ..self.report.clone() }).await?;
         // The administrator may have restarted it by hand, long ago.
         let must_ask = was_serving && self.control_plane.is_some() && !self.flags.yes;
         let api_server = if !must_ask || confirm("Restart the API server on this node?") {

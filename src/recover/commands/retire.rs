@@ -49,7 +49,7 @@ impl Retire {
             return Ok(());
         }
         let recovery = request::new(report.lineage.max(1) + 1, Source::Retire);
-        request::submit(&paths, &recovery, console)?;
+        request::submit(&paths, &recovery, &report, console)?;
         follow(&paths, &recovery, console).await?;
         request::forget(&paths);
         Ok(())

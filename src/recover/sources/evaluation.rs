@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_backup::Identities;
 use etcd_operator_etcd::db::Db;
+use etcd_operator_etcd::wal;
 use etcd_operator_node::lineage::{KEY, Record};
 use etcd_operator_plan::sources::{Condition, History, Kind, Others};
 use etcd_operator_salvage::{self as salvage, BackupUse, Input, Report};
@@ -90,6 +91,7 @@ impl Run<'_> {
         let plain = self.sources.new_file("backup.db");
         let revision = match backup.unpack(self.offer.keys, &plain).await {
             Ok(revision) => revision,
+            Err(error) if error.is_lack_of_space() => return Err(error),
             Err(error) => {
                 let problem = Some(error.to_string());
                 self.sources.add(Evaluated { problem, snapshot: Some(plain), ..alone });
@@ -105,7 +107,23 @@ impl Run<'_> {
         alone.source.condition = Condition::Verified;
         alone.source.revision = revision;
         alone.problem = describe_history(history).or(backup.unreachable.clone());
+        let is_ahead = matches!(alone.relation, Some(BackupUse::Ahead { .. }));
+        if is_ahead && history == History::Current {
+            self.rank_log_below(revision);
+        }
         self.sources.add(Evaluated { snapshot: Some(plain), ..alone });
+        // The member has nothing beyond a history that the directory shows to have a successor.
+        let is_last = self.sources.all.iter().all(|other| other.source.revision <= revision);
+        if history == History::Current
+            && is_last
+            && backup.is_abandoned()
+            && backup.unreachable.is_some()
+        {
+            let mut successor = self.unread(&backup.path, None);
+            successor.source.history = History::Forked;
+            successor.problem = Some("it has had a later history, which cannot be restored".into());
+            self.sources.add(successor);
+        }
         if Some(revision) < backup.revision {
             let mut rest = self.unread(&backup.path, backup.revision);
             rest.source.history = history;
@@ -115,9 +133,20 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// A backup with this revision is ahead of the member. Whatever the log counts beyond it, a
+    /// deposed leader has only proposed.
+    fn rank_log_below(&mut self, revision: i64) {
+        for Evaluated { source, .. } in &mut self.sources.all {
+            if source.kind != Kind::Backup {
+                source.revision = source.revision.min(revision - 1);
+            }
+        }
+    }
+
     fn is_worth_reading(&self, backup: &Backup) -> bool {
         let is_surpassed = self.sources.choose(Others::MayHaveMore).is_some_and(|(best, _)| {
             best.source.condition == Condition::Complete
+                && backup.unreachable.is_none()
                 && backup.revision.is_some_and(|revision| revision <= best.source.revision)
         });
         !is_surpassed || self.offer.named_backups.contains(&backup.path)
@@ -188,10 +217,13 @@ impl Run<'_> {
             }
         }
         // A member that was restored to an earlier moment, and not written to since, has the content
-        // of one that lags. Only the cluster ID or the backup's directory tells them apart.
+        // of one that lags. Only its log, the cluster ID or the backup's directory tells them apart.
         let cluster_ids = backup.cluster_id.as_ref().zip(self.offer.cluster_id.as_ref());
         let is_foreign = cluster_ids.is_some_and(|(of_backup, of_member)| of_backup != of_member);
-        let is_ruled_out = (is_foreign || backup.is_abandoned()) && history != History::Forked;
+        let has_log = self.offer.files.is_some_and(|files| wal::owner(&files.wal_dir).is_ok());
+        let is_shown_by_log = history == History::Current && has_log;
+        let is_ruled_out =
+            (is_foreign || backup.is_abandoned() && !is_shown_by_log) && history != History::Forked;
         if is_ruled_out { History::Other } else { history }
     }
 

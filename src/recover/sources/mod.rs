@@ -71,8 +71,13 @@ pub fn verify_snapshot(snapshot: &Path, name: &str) -> Result<(), RecoverError> 
 pub struct Sources {
     /// In the order in which they were evaluated.
     pub all: Vec<Evaluated>,
+    /// A source that fails this is unavailable, so that the next one is chosen.
+    pub(crate) check: Option<SnapshotCheck>,
     work_dir: TempDir,
 }
+
+/// Checks that a plain snapshot may replace the cluster's data.
+type SnapshotCheck = Box<dyn Fn(&Path) -> Result<(), RecoverError> + Send + Sync>;
 
 /// A source, and what its evaluation has produced.
 pub struct Evaluated {
@@ -99,7 +104,11 @@ impl Sources {
         let private = std::fs::Permissions::from_mode(0o700);
         let created =
             tempfile::Builder::new().prefix(WORK_PREFIX).permissions(private).tempdir_in(dir);
-        Ok(Self { all: Vec::new(), work_dir: created.map_err(RecoverError::file(dir))? })
+        Ok(Self {
+            all: Vec::new(),
+            check: None,
+            work_dir: created.map_err(RecoverError::file(dir))?,
+        })
     }
 
     /// The best source and what may be lost with it, or `None` if no source can be used.
@@ -141,7 +150,14 @@ impl Sources {
     }
 
     /// Adds a source, and frees the space of all snapshots but the best.
-    pub(crate) fn add(&mut self, evaluated: Evaluated) {
+    pub(crate) fn add(&mut self, mut evaluated: Evaluated) {
+        if evaluated.source.condition != Condition::Unavailable
+            && let Some((check, snapshot)) = self.check.as_ref().zip(evaluated.snapshot.as_ref())
+            && let Err(error) = check(snapshot)
+        {
+            evaluated.source.condition = Condition::Unavailable;
+            evaluated.problem = Some(error.to_string());
+        }
         self.all.push(evaluated);
         let best = self.best();
         for (index, evaluated) in self.all.iter_mut().enumerate() {

@@ -53,10 +53,13 @@ fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_r
     fs::create_dir(&pods).unwrap();
     let manifest = json!({"spec": {"containers": [{"command": words}]}});
     fs::write(pods.join("kube-apiserver.yaml"), manifest.to_string()).unwrap();
-    fs::write(&controller_manager, "{}").unwrap();
+    let words = ["kube-controller-manager", "--kubeconfig=own"];
+    let manifest = json!({"spec": {"containers": [{"command": words}]}});
+    fs::write(&controller_manager, manifest.to_string()).unwrap();
     let without_kubelet = format!(
         "start kube-apiserver {own}; start kube-apiserver --secure-port={}; \
-         start kube-controller-manager",
+         start kube-controller-manager --kubeconfig=own; \
+         start kube-controller-manager --kubeconfig=other",
         port()
     );
     let all = format!("{without_kubelet}; start kubelet");
@@ -76,7 +79,7 @@ fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_r
     let ended = recovered.lines().filter_map(|line| line.trim_end().strip_prefix("ended "));
     assert_eq!(
         Vec::from_iter(ended),
-        ["kube-controller-manager", &format!("kube-apiserver {own}")]
+        ["kube-controller-manager --kubeconfig=own", &format!("kube-apiserver {own}")]
     );
     assert!(recovered.contains("The API server on this node serves"));
     assert!(!controller_manager.exists());

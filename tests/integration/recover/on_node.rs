@@ -251,7 +251,10 @@ fn a_recovery_checks_its_preconditions_and_detects_a_concurrent_recovery() {
         });
         let _other =
             Plain::start_at(&bed, "other", &other_url, &format!("https://127.0.0.1:{}", port()));
-        recovery.join().unwrap().unwrap_err()
+        let error = recovery.join().unwrap().unwrap_err();
+        let again = recover(&nodes[0], &["--yes"]).unwrap_err();
+        assert!(again.contains("API servers that list both nodes use both"), "{again}");
+        error
     });
     assert!(
         error.contains("etcd is serving after")

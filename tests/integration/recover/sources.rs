@@ -38,6 +38,7 @@ fn of_two_equal_logs_the_one_with_the_intact_database_survives() {
     log[cut..].fill(0);
     fs::write(segment, log).unwrap();
     assert_refused(&nodes[2], &["from-survivor", GONE, "--may-lose-writes"], "its log ends at");
+    damage(&database(&nodes[2]));
     let truncated = report(&bed, &nodes[2]);
     assert_refused(
         &nodes[1],
@@ -219,4 +220,24 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
     restore.args(["--initial-cluster-token=boot-cp1", "--initial-advertise-peer-urls", peer]);
     assert!(restore.arg(format!("--initial-cluster=default={peer}")).status().unwrap().success());
     assert_eq!(best(&outcome(&node, &["--yes", "--dry-run"]))["name"], "cp1's data");
+}
+
+#[test]
+fn a_later_history_whose_snapshot_is_missing_is_not_passed_over_in_silence() {
+    let dir = tempfile::tempdir().unwrap();
+    let backup = dir.path().join("backup");
+    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-4/continuous");
+    copy_dir(fixture.as_ref(), &backup);
+    let snapshot = |args: &str| {
+        let mut command = Command::new(crate::operator_path());
+        command.arg("snapshot").args(args.split(' ')).current_dir(&dir).output().unwrap()
+    };
+    // The fixture's first history ends at this revision.
+    text_of(&snapshot("get backup member.db --to 26")).unwrap();
+    let files = fs::read_dir(&backup).unwrap().map(|entry| entry.unwrap().path());
+    let newest = files.filter(|file| file.to_string_lossy().ends_with(".db.zst")).max();
+    fs::remove_file(newest.unwrap()).unwrap();
+
+    let salvaged = snapshot("salvage member.db out.db --backup backup -o json");
+    assert!(String::from_utf8_lossy(&salvaged.stdout).contains("BackupMayBeNewer"), "{salvaged:?}");
 }
