@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_backup::history::{Budget, Cap, Notice, Recorder, Source, State};
+use etcd_operator_backup::history::{
+    Budget, Cap, Notice, RECORDING_DELAY, Recorder, Source, State,
+};
 use etcd_operator_backup::{
     Backup, DiskReserve, Error, FailureReason, MANUAL_RUN, Request, Store, take,
 };
@@ -16,6 +18,8 @@ use etcd_operator_doctor::Access;
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use futures::FutureExt as _;
 use futures::future::join_all;
+use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::error::SnapshotError;
 use super::read::with_bar;
@@ -24,6 +28,8 @@ use crate::etcdctl::EtcdctlFlags;
 
 /// Effectively no limit; the user can interrupt it.
 const TIMEOUT: Duration = Duration::from_secs(86_400);
+/// A member that is down delays the end of a recorder by this long.
+const LAST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Save {
@@ -117,8 +123,11 @@ impl Save {
     ) -> Result<(), SnapshotError> {
         self.warn_of_newest(store, &self.connect().await?).await?;
         let connect = &|| self.connect().boxed();
+        let (stored, last_stored) = watch::channel(0);
         let notify = &|notice: Notice<'_>| match notice {
-            Notice::Stored(_) => {}
+            Notice::Stored(segment) => {
+                stored.send_replace(segment.last);
+            }
             _ => errln!("{notice}"),
         };
         // The disk may be there for this alone, so only its free space limits the copy.
@@ -129,7 +138,28 @@ impl Save {
         tokio::select! {
             Err(error) = recorder.run() => Err(error.into()),
             never = recorder.take_snapshots() => match never {},
-            () = shutdown_signal() => Ok(()),
+            () = self.until_stopped(last_stored) => Ok(()),
+        }
+    }
+
+    /// Waits for a signal, and then until the writes before it are stored or a second signal comes.
+    async fn until_stopped(&self, mut last_stored: watch::Receiver<i64>) {
+        shutdown_signal().await;
+        let flush = async {
+            let members = self.connect().await.ok()?;
+            let answers =
+                join_all(members.iter().map(|etcd| etcd.revision(LAST_READ_TIMEOUT))).await;
+            let current = answers.into_iter().flatten().map(|(_, revision)| revision).max()?;
+            last_stored.wait_for(|stored| *stored >= current).await.ok()?;
+            Some(current)
+        };
+        let flushed = tokio::select! {
+            flushed = timeout(RECORDING_DELAY, flush) => flushed.ok().flatten(),
+            () = shutdown_signal() => None,
+        };
+        match flushed {
+            Some(revision) => errln!("recorded up to revision {revision}"),
+            None => errln!("Warning: the changes of the last seconds may not be recorded"),
         }
     }
 

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use etcd_operator_backup::Identities;
+use rustix::process::{Pid, Signal, kill_process};
 
 use super::harness::{History, State, Writes, assert_serves};
 use crate::doctor::harness::{Cluster, Member};
@@ -170,4 +171,19 @@ fn the_continuous_backups_of_format_3_are_restored() {
             }
         }
     }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn an_interrupted_recorder_stores_the_last_changes() {
+    let cluster = Cluster::start(1, &[]);
+    let history = History::new();
+    let dir = text(history.path());
+    let (mut recorder, says) = record(&cluster.members[0], dir, &[]);
+    says("took the snapshot");
+    let revision = Writes::new().make(&cluster.members[0], 5).revision;
+    kill_process(Pid::from_child(&recorder.0), Signal::INT).unwrap();
+    assert!(recorder.0.wait().unwrap().success());
+    assert!(history.catalog().windows().iter().any(|window| window.last >= revision));
+    says("recorded up to revision");
 }
