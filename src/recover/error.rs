@@ -71,8 +71,9 @@ pub enum RecoverError {
     )]
     NeverHadMember(String),
     #[error(
-        "a member of this cluster is running at {0}; run `recover retire` on that node, or power \
-         it off"
+        "a member of this cluster is running at {0}, and may have more data than this node \
+         (`recover inspect` compares them). If so, run `recover` there. Otherwise run `recover \
+         retire` on that node, or power it off"
     )]
     MemberRunning(String),
     #[error(

@@ -199,7 +199,9 @@ impl fmt::Display for Report {
         let Self { revision, keys, revisions_from_log: replayed, .. } = self;
         let verdict = if self.complete { "complete" } else { "partial," };
         let source = match self.source {
-            Source::Backup => format!("the backup, and {replayed} revisions that only the log had"),
+            Source::Backup => format!(
+                "the backup and any later records, and {replayed} revisions that only the log had"
+            ),
             Source::Database => {
                 format!("the database, and {replayed} revisions that only the log had")
             }

@@ -69,6 +69,17 @@ impl Backup {
         self.end.as_ref().is_some_and(|end| end.is_abandoned)
     }
 
+    /// The time at which the intact part of its window ends, at this revision.
+    pub(super) async fn time_before_damage(&self, revision: i64) -> Option<Timestamp> {
+        let tag = &self.end.as_ref()?.window.tag;
+        let store = Store::directory(&self.path).ok()?;
+        let catalog = Catalog::of(&store).await.ok()?;
+        let segments = catalog.segments.keys().filter(|segment| segment.tag == *tag);
+        // The damaged segment began when the intact part ended.
+        let damaged = segments.filter(|segment| (segment.after..segment.last).contains(&revision));
+        damaged.map(|segment| segment.from).min()
+    }
+
     /// The first revision of its window.
     pub(super) fn first_revision(&self) -> Option<i64> {
         self.end.as_ref().map(|end| end.window.first)

@@ -106,6 +106,10 @@ impl Run<'_> {
         alone.source.history = history;
         alone.source.condition = Condition::Verified;
         alone.source.revision = revision;
+        let is_cut_short = Some(revision) < backup.revision;
+        if is_cut_short {
+            alone.source.time = backup.time_before_damage(revision).await;
+        }
         alone.problem = describe_history(history).or(backup.unreachable.clone());
         let is_ahead = matches!(alone.relation, Some(BackupUse::Ahead { .. }));
         if is_ahead && history == History::Current {
@@ -124,7 +128,7 @@ impl Run<'_> {
             successor.problem = Some("it has had a later history, which cannot be restored".into());
             self.sources.add(successor);
         }
-        if Some(revision) < backup.revision {
+        if is_cut_short {
             let mut rest = self.unread(&backup.path, backup.revision);
             rest.source.history = history;
             rest.problem = Some(format!("it is damaged after revision {revision}"));

@@ -220,6 +220,16 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
     restore.args(["--initial-cluster-token=boot-cp1", "--initial-advertise-peer-urls", peer]);
     assert!(restore.arg(format!("--initial-cluster=default={peer}")).status().unwrap().success());
     assert_eq!(best(&outcome(&node, &["--yes", "--dry-run"]))["name"], "cp1's data");
+
+    // A recording that is damaged does not show the time of its lost end.
+    fs::remove_dir_all(node.data_dir()).unwrap();
+    for segment in fs::read_dir(dir.join("history")).unwrap() {
+        fs::write(segment.unwrap().path(), "torn").unwrap();
+    }
+    let damaged = outcome(&node, &["--dry-run"]);
+    assert!(best(&damaged)["revision"].as_i64() < last.as_i64(), "{damaged}");
+    assert!(best(&damaged)["time"].is_string(), "{damaged}");
+    assert_ne!(best(&damaged)["time"], best(&planned)["time"]);
 }
 
 #[test]
