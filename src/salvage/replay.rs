@@ -53,6 +53,8 @@ pub(crate) struct LogFindings {
     pub(crate) equals_backup_at: Option<i64>,
     /// The first revision in which it wrote something else.
     pub(crate) differs_from_backup_at: Option<i64>,
+    /// Whether a request was applied by [`Guess::Accepted`].
+    has_guessed: bool,
 }
 
 impl Outcome<'_> {
@@ -73,20 +75,45 @@ pub(crate) fn from_file<'a>(
     evidence: &Evidence<'a>,
 ) -> io::Result<Outcome<'a>> {
     let source = if forest.pages.is_verified() { Source::Backup } else { Source::Database };
-    let mut keys = base::at_last_compaction(forest, evidence.files, &evidence.log)?;
-    let alignment = align::find(&mut keys, evidence)?;
-    Replay::new(keys, evidence).run(source, alignment)
+    with_fitting_guess(|guess| {
+        let mut keys = base::at_last_compaction(forest, evidence.files, &evidence.log)?;
+        let alignment = align::find(&mut keys, evidence)?;
+        Replay::new(keys, evidence, guess).run(source, alignment)
+    })
 }
 
 /// Replays a log that starts with the cluster's first entry.
 pub(crate) fn from_bootstrap<'a>(evidence: &Evidence<'a>) -> io::Result<Outcome<'a>> {
     let alignment = Alignment { next: 0, certainty: Certainty::Confirmed, backup_revision: None };
-    Replay::new(Keyspace::empty(evidence.files), evidence).run(Source::Log, Some(alignment))
+    with_fitting_guess(|guess| {
+        Replay::new(Keyspace::empty(evidence.files), evidence, guess)
+            .run(Source::Log, Some(alignment))
+    })
+}
+
+/// What a replay assumes of a request that only some versions of etcd reject, if no record decides.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Guess {
+    Accepted,
+    Rejected,
+}
+
+/// A wrong guess shifts all later revisions. If their records show that, the other guess is tried.
+fn with_fitting_guess<'a>(
+    replay: impl Fn(Guess) -> io::Result<Outcome<'a>>,
+) -> io::Result<Outcome<'a>> {
+    let accepted = replay(Guess::Accepted)?;
+    if !accepted.log.has_guessed || accepted.keys.uncertain.conflict.is_none() {
+        return Ok(accepted);
+    }
+    let rejected = replay(Guess::Rejected)?;
+    Ok(if rejected.keys.uncertain.conflict.is_none() { rejected } else { accepted })
 }
 
 struct Replay<'run, 'a> {
     evidence: &'run Evidence<'a>,
     keys: Keyspace<'a>,
+    guess: Guess,
     findings: LogFindings,
     /// How certain the last alignment is by now.
     certainty: Certainty,
@@ -97,10 +124,11 @@ struct Replay<'run, 'a> {
 }
 
 impl<'run, 'a> Replay<'run, 'a> {
-    fn new(keys: Keyspace<'a>, evidence: &'run Evidence<'a>) -> Self {
+    fn new(keys: Keyspace<'a>, evidence: &'run Evidence<'a>, guess: Guess) -> Self {
         Self {
             evidence,
             keys,
+            guess,
             findings: LogFindings::default(),
             certainty: Certainty::Guessed,
             unexplained_revision: None,

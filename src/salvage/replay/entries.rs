@@ -8,8 +8,8 @@ use std::collections::HashSet;
 use std::io;
 use std::ops::ControlFlow;
 
-use super::Replay;
 use super::align::{Alignment, Certainty};
+use super::{Guess, Replay};
 use crate::evaluate::changes_of;
 use crate::log::{Admission, Position};
 use crate::record::{KeyValue, Record};
@@ -62,6 +62,12 @@ impl Replay<'_, '_> {
         let revision = self.keys.revision + 1;
         let denial = self.possible_denial(&request, position);
         match self.compare(evidence.records_at(revision), &changes)? {
+            Records::Missing
+                if denial == Some(Denial::NoSpace) && self.guess == Guess::Rejected =>
+            {
+                self.unexplained_revision = Some(revision);
+                return Ok(ControlFlow::Continue(()));
+            }
             Records::Missing => self.note_only_in_log(position, &changes, denial),
             Records::Equal => {
                 self.note_confirmed(&changes, denial);
@@ -106,6 +112,7 @@ impl Replay<'_, '_> {
     ) {
         let log = &self.evidence.log;
         self.findings.revisions_without_record += 1;
+        self.findings.has_guessed |= denial == Some(Denial::NoSpace);
         if log.index_at(position) > Some(log.entries.committed) {
             self.findings.first_uncommitted.get_or_insert(self.keys.revision + 1);
         }
