@@ -34,7 +34,16 @@ impl Comparison<'_> {
             Some(BackupUse::Ahead { revision }) if !report.complete => revision,
             _ => return None,
         };
-        let own_revision = self.member_revision(report).await.filter(|own| *own < revision)?;
+        let salvaged = (report.source != Source::Backup).then_some(report.revision);
+        let own_revision = match self.replay_earlier(report).await {
+            Some(replayed) if is_ahead(&replayed) => return self.report_of_end(replayed, revision),
+            Some(replayed) if replayed.complete => replayed.revision,
+            Some(replayed) => replayed.revision.max(salvaged.unwrap_or(0)),
+            None => salvaged?,
+        };
+        if own_revision >= revision {
+            return None;
+        }
         let earlier = self.work_dir.join("earlier.db");
         self.backup.unpack_at(own_revision, self.keys, &earlier).await?;
         let joined = self.salvage(self.files, &earlier)?;
@@ -55,26 +64,32 @@ impl Comparison<'_> {
         Some(Report { backup: Some(relation), ..report.clone() })
     }
 
-    /// The member's last revision. Its own salvage tells that only if it could replay the log.
-    async fn member_revision(&self, report: &Report) -> Option<i64> {
-        let salvaged = (report.source != Source::Backup).then_some(report.revision);
-        if report.doubts.iter().any(|doubt| matches!(doubt, Doubt::LogNotReplayed { .. })) {
-            for start in self.backup.first_revision().into_iter().chain(report.last_shared_put) {
-                if let Some(replayed) = self.replay_on(start).await {
-                    return salvaged.max(Some(replayed));
-                }
-            }
+    /// Replays the log on earlier moments of the window, if the salvage with its end could not count
+    /// the member's revisions. Returns a complete result, or else the one that reaches furthest.
+    async fn replay_earlier(&self, report: &Report) -> Option<Report> {
+        let affects_count =
+            |doubt: &Doubt| matches!(doubt, Doubt::LogNotReplayed { .. } | Doubt::Holes { .. });
+        if !report.doubts.iter().any(affects_count) {
+            return None;
         }
-        salvaged
+        let mut partial = Vec::new();
+        // A window that starts right after a restore has no write of the log there.
+        for start in self.backup.first_revision().into_iter().chain(report.last_shared_put) {
+            let Some(joined) = self.salvage_with_moment(start).await else { continue };
+            if joined.complete && (is_continued(&joined) || is_ahead(&joined)) {
+                return Some(joined);
+            }
+            partial.push(joined);
+        }
+        partial.into_iter().filter(is_continued).max_by_key(|joined| joined.revision)
     }
 
-    /// The revision to which the member's files lead from an earlier one of the window.
-    async fn replay_on(&self, revision: i64) -> Option<i64> {
+    async fn salvage_with_moment(&self, revision: i64) -> Option<Report> {
         let start = self.work_dir.join("start.db");
         self.backup.unpack_at(revision, self.keys, &start).await?;
         let joined = self.salvage(self.files, &start);
         let _ = fs::remove_file(start);
-        joined.filter(is_continued).map(|joined| joined.revision)
+        joined
     }
 
     /// A member that was just restored to this moment has the same content, and has abandoned the
@@ -107,6 +122,10 @@ impl Comparison<'_> {
         let _ = fs::remove_file(out);
         report
     }
+}
+
+fn is_ahead(report: &Report) -> bool {
+    matches!(report.backup, Some(BackupUse::Ahead { .. }))
 }
 
 fn is_continued(report: &Report) -> bool {
