@@ -1,10 +1,11 @@
 //! `snapshot list`: prints the backups in a directory.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_backup::Store;
-use etcd_operator_backup::history::{Catalog, Damage, local_zone};
+use etcd_operator_backup::history::{Catalog, Damage, Moment, Window, local_zone};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
@@ -28,13 +29,14 @@ impl List {
         let listing = store.list().await?;
         let mut catalog = Catalog::of(&store).await?;
         let is_continuous = !catalog.segments.is_empty();
+        let stored = catalog.windows();
         // Only the content of the files shows which windows can be had.
         let damage =
             if is_continuous { catalog.drop_damaged(&store).await? } else { Damage::default() };
         let intact = listing.backups.iter().filter(|backup| catalog.backups.contains(backup));
         print(self.format, &Vec::from_iter(intact.map(|backup| Row::of_backup(&self.dir, backup))));
         if is_continuous {
-            print_windows(&catalog);
+            print_windows(&catalog, &stored);
             print_damage(&damage);
             warn(&catalog);
         }
@@ -54,16 +56,34 @@ impl List {
     }
 }
 
-fn print_windows(catalog: &Catalog) {
-    for end in catalog.ends().iter().rev() {
+/// Prints the intact windows. `stored` has the windows as they would be without any damage.
+fn print_windows(intact: &Catalog, stored: &[Window]) {
+    for end in intact.ends().iter().rev() {
         let window = end.window.describe(&local_zone());
-        if end.is_abandoned {
-            errln!(
-                "restorable: {window}, of an abandoned history that ends at {}",
-                end.moment.flag()
-            );
-        } else {
+        if !end.is_abandoned {
             errln!("restorable: {window}");
+            continue;
+        }
+        let reused = reused_revisions(&end.window, stored);
+        let is_end_reused = reused.iter().any(|revisions| revisions.contains(&end.revision));
+        let moment = if is_end_reused { Moment::Time(end.time) } else { end.moment };
+        errln!("restorable: {window}, of an abandoned history that ends at {}", moment.flag());
+        for revisions in reused {
+            errln!(
+                "  a later history has the revisions {} to {} too, so name those moments by their time",
+                revisions.start(),
+                revisions.end()
+            );
         }
     }
+}
+
+/// The revisions of a window for which `--to` means a later history, even if that one is damaged.
+fn reused_revisions(window: &Window, stored: &[Window]) -> Vec<RangeInclusive<i64>> {
+    let later = stored.iter().skip_while(|other| other.tag != window.tag);
+    later
+        .filter(|other| other.tag != window.tag)
+        .map(|other| other.first.max(window.first)..=other.last.min(window.last))
+        .filter(|revisions| !revisions.is_empty())
+        .collect()
 }

@@ -115,17 +115,32 @@ impl Oracle<'_> {
                 self.require_listed(file, None, &(listed..=i64::MAX));
             }
         }
-        let lines = answer.stderr.lines().filter(|line| line.starts_with("restorable: "));
-        for window in lines.flat_map(windows) {
-            self.journal.count("listed window");
-            let (first, last) = window.revisions.clone().into_inner();
-            let mut moments = Vec::from([first, (first + last) / 2, last].map(|at| at.to_string()));
-            moments.dedup();
-            // A window may be too short to hold a whole second.
-            moments.extend((window.from != window.until).then_some(window.until));
-            for moment in moments {
-                self.require_listed(&backup.dir, Some(&moment), &window.revisions);
-            }
+        for entry in answer.stderr.split("restorable: ").skip(1) {
+            self.read_listed_window(backup, contents, entry);
+        }
+    }
+
+    /// `entry` is the line of `list` about one window, and the notes after it.
+    fn read_listed_window(&self, backup: &Backup, contents: &Contents, entry: &str) {
+        self.journal.count("listed window");
+        let window = windows(entry).remove(0);
+        let (first, last) = window.revisions.clone().into_inner();
+        let mut revisions = vec![first, (first + last) / 2, last];
+        revisions.dedup();
+        if entry.contains("by their time") {
+            revisions.retain(|revision| {
+                let meant = self.meant_by(*revision, contents);
+                meant.is_none_or(|state| contents.restorable.contains(&state))
+            });
+        }
+        let mut moments = Vec::from_iter(revisions.iter().map(ToString::to_string));
+        // A window may be too short to hold a whole second.
+        moments.extend((window.from != window.until).then_some(window.until));
+        for moment in moments {
+            self.require_listed(&backup.dir, Some(&moment), &window.revisions);
+        }
+        if let Some((_, named_end)) = entry.split_once("ends at --to ") {
+            self.require_listed(&backup.dir, named_end.lines().next(), &window.revisions);
         }
     }
 
@@ -153,9 +168,12 @@ impl Oracle<'_> {
     }
 
     /// A revision that several histories have means the newest of them.
+    fn meant_by(&self, revision: i64, contents: &Contents) -> Option<StateId> {
+        contents.apparent.iter().copied().rfind(|state| self.truth.revision(*state) == revision)
+    }
+
     fn read_revision(&self, backup: &Backup, contents: &Contents, revision: i64) {
-        let has_revision = |state: &StateId| self.truth.revision(*state) == revision;
-        let meant = contents.apparent.iter().copied().rfind(has_revision);
+        let meant = self.meant_by(revision, contents);
         match self.read(Reader::Get, &backup.dir, Some(&revision.to_string())) {
             // The newest history may have inherited the revision from an older one.
             Outcome::State(state) if self.truth.includes(contents.latest.unwrap(), state) => {}

@@ -11,6 +11,8 @@
 //!
 //! - To a command that gets only a backup, the newest history is the newest of which a manifest or
 //!   a segment is left.
+//! - A revision that several histories have means the newest of them, even if that one is damaged.
+//!   `list` must then say that the older window is to be had by its times.
 //! - A backup that is ahead of a member and does not overlap with its files may be of any history.
 //!   Leaving it unused takes consent, but is no lost write.
 //! - A result that is declared partial need not be a state that existed. It counts as a refusal.

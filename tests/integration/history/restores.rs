@@ -158,6 +158,25 @@ fn a_recorder_that_was_away_during_a_restore_begins_a_second_history() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn list_names_a_time_for_revisions_that_a_damaged_later_history_has_too() {
+    let (mut scene, old) = Scene::restored(Storage::Plain);
+    scene.put("new", 2, "value");
+    scene.record_until("took the snapshot");
+    scene.put("later", 30, "value");
+    scene.stop_recorder();
+    let newest = scene.history.catalog().backups.pop().unwrap();
+    let file = scene.history.path().join(newest.name.data());
+    let mut bytes = fs::read(&file).unwrap();
+    bytes.reverse();
+    fs::write(file, bytes).unwrap();
+
+    let listed = snapshot(&["list", scene.dir()], 0, "has the revisions 8 to 26 too");
+    let (_, end) = listed.split_once("ends at --to ").unwrap();
+    scene.gets(&["--to", end.lines().next().unwrap()], &old);
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_running_recorder_follows_restores_with_and_without_a_bump() {
     let mut scene = Scene::start(Storage::Plain);
     let old = scene.put("old", 20, "value");
