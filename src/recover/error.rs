@@ -271,6 +271,14 @@ impl RecoverError {
         matches!(source, etcd_operator_backup::Error::NoSpace(_))
     }
 
+    /// Whether a state in a directory of backups is damaged, so that another may still be usable.
+    pub(crate) fn is_damaged_backup(&self) -> bool {
+        matches!(
+            self,
+            Self::History(etcd_operator_backup::Error::Damaged(_)) | Self::Unsound { .. }
+        )
+    }
+
     /// For `map_err`: attaches the path to an IO error.
     pub fn file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::File { path: path.to_owned(), source }

@@ -41,17 +41,33 @@ impl Backup {
         let mut backups = Vec::new();
         for (index, end) in ends.into_iter().enumerate() {
             if index == 0 || Some(index) == newest_of_cluster {
-                backups.push(Self {
-                    path: path.to_owned(),
-                    cluster_id: Some(end.cluster.cluster_id.clone()),
-                    revision: Some(end.revision),
-                    time: Some(end.time),
-                    unreachable: catalog.unreachable(),
-                    end: Some(end),
-                });
+                backups.push(Self::of_end(path, &catalog, end));
             }
         }
         if backups.is_empty() { Err(RecoverError::EmptyBackup) } else { Ok(backups) }
+    }
+
+    /// The end of the window before its own, in the same history.
+    pub(super) async fn previous(&self) -> Option<Self> {
+        let own = self.end.as_ref()?;
+        let store = Store::directory(&self.path).ok()?;
+        let catalog = Catalog::of(&store).await.ok()?;
+        let precedes = |end: &End| {
+            end.cluster == own.cluster && end.history == own.history && end.revision < own.revision
+        };
+        let end = catalog.ends().into_iter().find(precedes)?;
+        Some(Self::of_end(&self.path, &catalog, end))
+    }
+
+    fn of_end(path: &Path, catalog: &Catalog, end: End) -> Self {
+        Self {
+            path: path.to_owned(),
+            cluster_id: Some(end.cluster.cluster_id.clone()),
+            revision: Some(end.revision),
+            time: Some(end.time),
+            unreachable: catalog.unreachable(),
+            end: Some(end),
+        }
     }
 
     fn of_file(path: &Path) -> Result<Self, RecoverError> {

@@ -39,8 +39,10 @@ impl Evaluation<'_> {
     /// Adds the sources. `sources` may already have the member's data as it is.
     pub(crate) async fn add_to(&self, sources: &mut Sources) -> Result<(), RecoverError> {
         let mut run = Run { offer: self, sources, files: None };
-        for backup in run.list_backups().await {
-            run.add_backup(&backup).await?;
+        for mut backup in run.list_backups().await {
+            while let Some(substitute) = run.add_backup(&backup).await? {
+                backup = substitute;
+            }
         }
         let has_salvage = run.sources.all.iter().any(|source| source.salvaged.is_some());
         if !has_salvage
@@ -80,13 +82,14 @@ impl Run<'_> {
         backups
     }
 
-    /// Adds the backup alone, and with the member's files if they continue it.
-    async fn add_backup(&mut self, backup: &Backup) -> Result<(), RecoverError> {
+    /// Adds the backup alone, and with the member's files if they continue it. If nothing of it is
+    /// intact, this returns an earlier state of its directory to try instead.
+    async fn add_backup(&mut self, backup: &Backup) -> Result<Option<Backup>, RecoverError> {
         let mut alone = self.unread(&backup.path, backup.revision);
         alone.source.time = backup.time;
         if !self.is_worth_reading(backup) {
             self.sources.add(alone);
-            return Ok(());
+            return Ok(None);
         }
         let plain = self.sources.new_file("backup.db");
         let revision = match backup.unpack(self.offer.keys, &plain).await {
@@ -95,7 +98,7 @@ impl Run<'_> {
             Err(error) => {
                 let problem = Some(error.to_string());
                 self.sources.add(Evaluated { problem, snapshot: Some(plain), ..alone });
-                return Ok(());
+                return Ok(if error.is_damaged_backup() { backup.previous().await } else { None });
             }
         };
         alone.successor = self.successor_in(&plain);
@@ -134,7 +137,7 @@ impl Run<'_> {
             rest.problem = Some(format!("it is damaged after revision {revision}"));
             self.sources.add(rest);
         }
-        Ok(())
+        Ok(None)
     }
 
     /// A backup with this revision is ahead of the member. Whatever the log counts beyond it, a
