@@ -100,13 +100,14 @@ impl World<'_> {
         true
     }
 
-    /// Whether a failed command may be started again, because a timeout is all that it has reported.
+    /// Whether a failed command may be started again, because it has never reached etcd. The next
+    /// event may have killed etcd before the first request.
     fn excuse_slow_start(&mut self, log: &str) -> bool {
         self.slow_starts += 1;
         self.journal.count("failed start of snapshot save");
         let first_report = log.lines().find(|line| !line.starts_with("Warning: "));
         first_report.is_some_and(|line| line.starts_with("etcd-operator: "))
-            && log.contains("no response within")
+            && (log.contains("no response within") || log.contains("Connection refused"))
             && self.slow_starts <= SLOW_STARTS
     }
 
