@@ -82,7 +82,8 @@ impl Fixups {
     pub(super) fn definitions(&self) -> Fixes {
         let fix = |(key, states): (&Vec<u8>, &Vec<(i64, State)>)| {
             let present = states.iter().rfind(|(_, state)| *state == State::Present);
-            let (revision, _) = present.or(states.first().filter(|it| it.1 != State::Deleted))?;
+            let (revision, _) =
+                present.or(states.first().filter(|(_, state)| *state != State::Deleted))?;
             has(key, DEFINITIONS).then(|| (key.clone(), Some((*revision, Vec::new()))))
         };
         Fixes(self.0.iter().filter_map(fix).collect())
@@ -111,8 +112,10 @@ impl Fixups {
 impl Fixes {
     /// Takes a record if it is one to put back.
     pub(super) fn offer(&mut self, key: &[u8], revision: i64, record: &[u8]) {
-        if let Some(Some((_, kept))) =
-            self.0.get_mut(key).filter(|it| it.as_ref().is_some_and(|it| it.0 == revision))
+        if let Some(Some((_, kept))) = self
+            .0
+            .get_mut(key)
+            .filter(|wanted| wanted.as_ref().is_some_and(|version| version.0 == revision))
         {
             record.clone_into(kept);
         }
@@ -122,7 +125,7 @@ impl Fixes {
     pub(super) fn only_for(mut self, keys: BTreeSet<Vec<u8>>) -> Self {
         self.0.retain(|definition, _| {
             let name = String::from_utf8_lossy(
-                definition.rsplit(|it| *it == b'/').next().unwrap_or_default(),
+                definition.rsplit(|byte| *byte == b'/').next().unwrap_or_default(),
             );
             let dir = name.split_once('.').map(|(plural, group)| format!("/{group}/{plural}/"));
             dir.is_some_and(|dir| keys.iter().any(|key| has(key, dir.as_bytes())))

@@ -73,6 +73,11 @@ impl Recorder<'_> {
         // This is read after the listing, so it can be behind the store only if etcd has gone back.
         let (_, current) = etcd.revision(CALL_TIMEOUT).await?;
         let stored = newest.revision.max(position.revision);
+        let snapshots = newest.snapshots_of(&position.tag);
+        let own_end = snapshots
+            .iter()
+            .map(|backup| backup.manifest.revision)
+            .fold(position.revision, i64::max);
 
         let mut relation = Relation::Unknown;
         if current < stored {
@@ -81,18 +86,15 @@ impl Recorder<'_> {
             && let Some(replay) = replay(etcd, position.revision, CALL_TIMEOUT).await?
         {
             relation = replay.relation_to(position);
-            if relation == Relation::Continues {
+            // A snapshot that is ahead of the segments was not compared. etcd may have been
+            // restored to a revision between the two.
+            if relation == Relation::Continues && own_end == position.revision {
                 self.distrust_uncompared_snapshots(&newest, position);
                 let Replay { changes, tails, .. } = replay;
                 return Ok(Resumed { changes, after: position.revision, tails, current });
             }
         }
 
-        let snapshots = newest.snapshots_of(&position.tag);
-        let own_end = snapshots
-            .iter()
-            .map(|backup| backup.manifest.revision)
-            .fold(position.revision, i64::max);
         if let Relation::Diverged { revision } = relation {
             if own.history() != position.history() {
                 check_no_twin(etcd, own, current).await?;
@@ -149,13 +151,11 @@ impl Recorder<'_> {
         Ok(position)
     }
 
-    /// Asks for a new snapshot if the comparison has left out the values, or a snapshot that is ahead
-    /// of the segments. Readers compare those too, and need a base if they find a difference.
+    /// Asks for a new snapshot if the comparison has left out the values. Readers compare those too,
+    /// and need a base if they find a difference.
     fn distrust_uncompared_snapshots(&self, newest: &NewestHistory, position: &Position) {
-        let snapshots = newest.snapshots_of(&position.tag);
-        let is_any_ahead =
-            snapshots.iter().any(|backup| backup.manifest.revision > position.revision);
-        if is_any_ahead || position.detail == Detail::Outline {
+        if position.detail == Detail::Outline {
+            let snapshots = newest.snapshots_of(&position.tag);
             self.state.distrust(snapshots.iter().map(|backup| backup.name.clone()).collect());
         }
     }

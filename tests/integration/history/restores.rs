@@ -309,3 +309,24 @@ fn the_loss_of_the_only_snapshot_since_a_restore_is_never_passed_over() {
         snapshot(&["verify", scene.dir()], 0, "");
     }
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_snapshot_that_is_ahead_of_the_segments_is_not_joined_with_another_history() {
+    let mut scene = Scene::start(Storage::Encrypted);
+    scene.stop_recorder();
+    // An encrypted recorder takes a snapshot when it starts. Its segments are then lost.
+    scene.put("old", 20, "value");
+    scene.record_until("took the snapshot");
+    scene.stop_recorder();
+    for segment in scene.history.catalog().segments.keys().filter(|segment| segment.last > 6) {
+        fs::remove_file(scene.history.path().join(segment.name())).unwrap();
+    }
+    scene.restore_by_hand(&[]);
+    let new = scene.put("new", 40, "value");
+    scene.record_until("took the snapshot");
+    scene.stop_recorder();
+
+    snapshot(&["verify", scene.dir(), "-i", KEY], 0, "");
+    scene.gets(&[], &new);
+}
