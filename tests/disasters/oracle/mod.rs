@@ -15,6 +15,7 @@
 //!   `list` must then say that the older window is to be had by its times.
 //! - A backup that is ahead of a member and does not overlap with its files may be of any history.
 //!   Leaving it unused takes consent, but is no lost write.
+//! - So may a backup that ends before what is left of a damaged database without a whole log.
 //! - A result that is declared partial need not be a state that existed. It counts as a refusal.
 //!   If a source holds a whole state, it must not be older than that, or have an abandoned write.
 
@@ -82,6 +83,9 @@ impl Oracle<'_> {
             let why = format!("the newest history never had this value of {}", key.escape_ascii());
             self.journal.require(is_current, Violation::AbandonedHistory, &why);
         }
+        if self.is_fragment_beyond(found, held) {
+            return;
+        }
         for (key, record) in self.truth[held].keyspace.client_keys() {
             if self.truth[newest].keyspace.value(key) == Some(&record.value) {
                 let why = format!("{} has {}", self.truth.describe(held), key.escape_ascii());
@@ -92,6 +96,18 @@ impl Oracle<'_> {
                 );
             }
         }
+    }
+
+    /// Whether a result may be a fragment that is later than a state, and lacks its last write.
+    fn is_fragment_beyond(&self, found: &Keyspace, state: StateId) -> bool {
+        let mut members = self.world.members.iter();
+        let are_both_files_damaged =
+            members.any(|node| !node.data.is_log_intact && !node.data.is_database_intact);
+        let last_write =
+            self.truth[state].keyspace.keys.values().map(|record| record.modified).max();
+        are_both_files_damaged
+            && found.revision > self.truth.revision(state)
+            && found.keys.values().all(|record| Some(record.modified) != last_write)
     }
 
     /// Notes that the last command should not have refused, if a source has this state.
