@@ -61,7 +61,7 @@ pub async fn problems(client: &Client, namespace: &str, cluster: &str) -> Vec<St
 }
 
 /// The [`problems`], or else the state of each controller and agent that is not ready. It is for a
-/// command that has waited in vain, so a pod that is only slow to start counts too.
+/// command that has timed out, so a pod that is only slow to start counts too.
 pub async fn causes_of_delay(client: &Client, namespace: &str, cluster: &str) -> Vec<String> {
     let mut causes = problems(client, namespace, cluster).await;
     if !causes.is_empty() {

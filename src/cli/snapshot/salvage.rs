@@ -73,7 +73,7 @@ impl Salvage {
         let (best, choice) = sources.choose(Others::MayHaveMore).ok_or_else(no_source)?;
         let snapshot = best.snapshot.as_deref().ok_or_else(no_source)?;
         let mut report = match &best.salvaged {
-            // A backup is written anew, so that no result has alarms or old revisions.
+            // A backup is rewritten, so that no result has alarms or old revisions.
             Some(report) if best.source.kind == Kind::Backup => {
                 let Report { keys, bytes, doubts, .. } = salvage_backup(snapshot, &self.out)?;
                 let torn = doubts.into_iter().filter(|doubt| matches!(doubt, Doubt::Torn { .. }));

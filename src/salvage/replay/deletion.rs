@@ -1,6 +1,6 @@
 //! Finds the log entry that wrote a revision which has only deletions.
 //!
-//! Content does not identify it: a key may be deleted twice, in vain, by a range, or with its lease.
+//! Content does not identify it: a key may be deleted twice, while absent, by a range, or with its lease.
 //! So the search starts at the entry of the newest key that exists, and rules out the others.
 //!
 //! ```text
