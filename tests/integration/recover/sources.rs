@@ -186,23 +186,31 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
     let mut node = bed.bootstrapped("cp1");
     let dir = node.paths.backups().join("default");
     let recorder = Background(save_command(&node, &dir).arg("--continuous").spawn().unwrap());
-    let until_listed = |text: &str| {
-        until(text, || {
+    let until_recorded = |revision: i64| {
+        until("the recorder", || {
             let list =
                 Command::new(crate::operator_path()).args(["snapshot", "list"]).arg(&dir).output();
-            text_of(&list.unwrap()).is_ok_and(|listed| listed.contains(text))
+            let listed = text_of(&list.unwrap()).unwrap_or_default();
+            let mut ends = listed.split_whitespace().filter_map(|word| word.strip_suffix(')'));
+            ends.any(|end| end.parse::<i64>().is_ok_and(|end| end >= revision))
         });
     };
-    until_listed("-auto-");
-    bed.etcdctl(&node.client(), &["put", "lease", "first"]);
+    until_recorded(1);
     let saved = bed.tmp.path().join("saved.db");
-    bed.etcdctl(&node.client(), &["snapshot", "save", saved.to_str().unwrap()]);
     let lagging = bed.tmp.path().join("lagging");
-    copy_dir(&node.data_dir(), &lagging);
+    // The keeper writes its high-water mark to etcd, which would tear the copy.
+    until("a copy during which nothing was written", || {
+        let _ = fs::remove_dir_all(&lagging);
+        let before = bed.etcdctl(&node.client(), &["put", "lease", "first"]);
+        bed.etcdctl(&node.client(), &["snapshot", "save", saved.to_str().unwrap()]);
+        copy_dir(&node.data_dir(), &lagging);
+        let after = bed.etcdctl(&node.client(), &["get", "lease"]);
+        before["header"]["revision"] == after["header"]["revision"]
+    });
     bed.etcdctl(&node.client(), &["del", "", "--from-key"]);
     let put = bed.etcdctl(&node.client(), &["put", "lease", "second"]);
     let last = &put["header"]["revision"];
-    until_listed(&format!(" to {last})"));
+    until_recorded(last.as_i64().unwrap());
     drop(recorder);
     node.power_off();
 
