@@ -3,7 +3,7 @@
 
 use clap::Args;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
-use etcd_operator_command::default_backup::{NO_EVENT, warning, why_missing};
+use etcd_operator_client::installation::default_backup::{NO_EVENT, warning, why_missing};
 use etcd_operator_command::links;
 use etcd_operator_types::DefaultBackupPhase;
 use etcd_operator_types::names::{DEFAULT_BACKUP as NAME, MANAGED_BY};

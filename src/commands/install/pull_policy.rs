@@ -1,6 +1,6 @@
 //! Finds out before an installation whether the kubelets may use an image that was loaded on them.
 
-use etcd_operator_command::image;
+use etcd_operator_client::installation::image;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use kube::{Api, Client};

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_client::installation::image::{self, MissingImage};
+use etcd_operator_client::installation::pods::{
+    self, COMPONENT_LABEL, is_unreachable, node_of, why_not_ready,
+};
 use etcd_operator_command::api_error::describe;
-use etcd_operator_command::image::{self, MissingImage};
 use etcd_operator_command::output::{count, errln};
-use etcd_operator_command::pods::{self, COMPONENT_LABEL, is_unreachable, node_of, why_not_ready};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};

@@ -10,6 +10,7 @@
 pub mod clock;
 mod depth;
 mod failover;
+pub mod installation;
 mod kubeconfig;
 pub mod list;
 mod observer;

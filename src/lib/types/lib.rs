@@ -3,6 +3,7 @@
 mod ids;
 pub mod inspection;
 mod keeper;
+pub mod links;
 pub mod names;
 mod phase;
 mod ports;

@@ -1,6 +1,6 @@
 //! Finds out from the Nodes and the mirror pods how a cluster runs its etcd.
 
-use etcd_operator_command::pods::is_unreachable;
+use etcd_operator_client::installation::pods::is_unreachable;
 use etcd_operator_node::kubeadm::{Arguments, Manifest, Member};
 use etcd_operator_types::url;
 use k8s_openapi::api::core::v1::{Node, Pod};

@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use etcd_operator_client::installation::pods;
 use etcd_operator_command::output::errln;
-use etcd_operator_command::pods;
 use etcd_operator_command::progress::Follower;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client};

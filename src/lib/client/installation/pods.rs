@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use etcd_operator_client::clock;
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::{AGENT, CLUSTER_LABEL};
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
@@ -11,8 +10,9 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ListParams, LogParams};
 use kube::{Api, Client, ResourceExt};
 
-use crate::events;
-use crate::image::MissingImage;
+use super::events;
+use super::image::MissingImage;
+use crate::clock;
 
 /// Selects the controllers and the agents.
 pub const OPERATOR_PODS: &str =
@@ -22,7 +22,7 @@ pub const CONTROLLERS: &str =
     "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component=controller";
 /// Selects the agents.
 pub const AGENTS: &str = "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component=agent";
-/// Also selects the quorum guards.
+/// Selects the controllers, the agents and the quorum guards.
 const ALL_PODS: &str = "app.kubernetes.io/name=etcd-operator,app.kubernetes.io/component in \
     (controller,agent,guard)";
 /// Says whether a pod is a controller, an agent or a quorum guard.
@@ -167,7 +167,7 @@ pub async fn of_daemon_set(client: &Client, daemon_set: &DaemonSet) -> Option<St
             "DaemonSet {name} matches no node; check its nodeSelector, affinity and tolerations"
         ));
     }
-    // An Event outlasts its cause.
+    // An Event outlasts its cause, so Events count only while a pod is missing.
     if status.current_number_scheduled >= status.desired_number_scheduled {
         return None;
     }
@@ -175,7 +175,7 @@ pub async fn of_daemon_set(client: &Client, daemon_set: &DaemonSet) -> Option<St
     Some(refused(&format!("DaemonSet {name}"), &message))
 }
 
-/// Each attempt has another pod name. Without it, a repeated refusal is printed once.
+/// Drops the pod's name, which differs in each attempt, so that a repeated refusal is printed once.
 fn refused(workload: &str, message: &str) -> String {
     let why = message.split_once(" is forbidden: ").map_or(message, |(_, why)| why);
     format!("{workload} cannot create a pod: {why}")

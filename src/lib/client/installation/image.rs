@@ -1,8 +1,7 @@
 //! What to do about a node that lacks the operator's image.
 
+use etcd_operator_types::links;
 use k8s_openapi::api::core::v1::{Node, Pod};
-
-use crate::links;
 
 /// The kubelet's reasons for a container whose image it cannot get.
 const PULL_FAILURES: [&str; 3] = ["ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull"];

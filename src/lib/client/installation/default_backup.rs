@@ -2,15 +2,15 @@
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::condition::{ConditionType, is_true};
-use etcd_operator_types::DefaultBackupPhase;
 use etcd_operator_types::names::DEFAULT_BACKUP as NAME;
+use etcd_operator_types::{DefaultBackupPhase, links};
 use kube::Client;
 
-use crate::{events, links};
+use super::events;
 
 /// The reason of the controller's Event.
 pub const NOT_CREATED: &str = "DefaultBackupNotCreated";
-/// The Event has expired, or the user may not list it.
+/// Stands in for the cause if the Event has expired, or the user may not list it.
 pub const NO_EVENT: &str = "the controller's log has the cause";
 
 /// Why the default backup is not created although it is due. It is also Pending during the whole
