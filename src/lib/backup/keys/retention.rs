@@ -8,7 +8,7 @@ use super::storage::{list, load};
 use super::version::Version;
 use crate::error::Error;
 use crate::manifest::Manifest;
-use crate::store::Store;
+use crate::store::{Listing, Store};
 
 /// Removes a cluster's superseded versions, and returns how many of its versions remain.
 ///
@@ -22,7 +22,12 @@ pub async fn prune(store: &Store, cluster_uid: &str) -> Result<usize, Error> {
     if !versions.iter().any(is_repeated) {
         return Ok(versions.len());
     }
-    let backups = store.list().await?.backups;
+    let Listing { backups, unfinished, damaged } = store.list().await?;
+    // The recipients of these snapshots are unknown, so each may need any version. A manifest also
+    // counts as damaged if only this attempt to read it has failed.
+    if !damaged.is_empty() || !unfinished.is_empty() {
+        return Ok(versions.len());
+    }
     let mut snapshots: Vec<Manifest> = backups.into_iter().map(|backup| backup.manifest).collect();
     // A snapshot that was taken by hand names no cluster.
     snapshots.retain(|snapshot| ["", cluster_uid].contains(&snapshot.cluster_uid.as_str()));

@@ -120,6 +120,37 @@ fn a_version_is_pruned_only_for_an_intact_one_with_the_same_keys_that_precedes_a
 }
 
 #[test]
+fn a_snapshot_without_a_readable_manifest_keeps_the_version_for_its_former_recipient() {
+    let backup = History::new();
+    let store = &backup.store();
+    let prune = || runtime().block_on(keys::prune(store, UID)).unwrap();
+    let take_for = |id: &str, recipients: Vec<String>, second: i64| {
+        let mut request = request(id);
+        request.cluster_uid = UID.into();
+        request.recipients = recipients;
+        let etcd = FakeEtcd::new(4096);
+        let progress = Progress::default();
+        runtime().block_on(take(&etcd, store, &NoLimit, &request, at(second), &progress)).unwrap()
+    };
+    let former = save(store, &edited(0, "1"));
+    let mut current = edited(100, "2");
+    current.version.recipients = vec!["another recipient".into()];
+    let current = save(store, &current);
+    let for_former = take_for("a", former.recipients, 300).name;
+    take_for("b", Vec::new(), 400);
+    assert_eq!(prune(), 2, "the manifest names the former recipient");
+
+    let manifest = backup.path().join(for_former.manifest());
+    fs::write(&manifest, "{").unwrap();
+    assert_eq!(prune(), 2, "the manifest is unreadable");
+    fs::remove_file(&manifest).unwrap();
+    assert_eq!(prune(), 2, "the manifest is missing");
+    fs::remove_file(backup.path().join(for_former.data())).unwrap();
+    assert_eq!(prune(), 1);
+    assert_eq!(listed(store), [current]);
+}
+
+#[test]
 #[ignore = "needs kubeadm and root"]
 fn a_more_complete_node_wins_only_with_the_same_signing_key_and_flags() {
     let mut other_flags = fixture_bundle();
