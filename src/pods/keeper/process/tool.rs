@@ -86,6 +86,15 @@ impl Tool {
         }
     }
 
+    /// Waits for at most [`POLL`]. Kills the tool if the keeper is told to exit.
+    pub async fn pause(&self, events: &mut Events) -> Result<(), ToolError> {
+        if events.next(instant() + POLL).await == Event::Terminate {
+            self.kill(events).await;
+            return Err(ToolError::Terminated);
+        }
+        Ok(())
+    }
+
     /// Sends SIGTERM, and waits for the exit.
     pub async fn stop(&self, events: &mut Events) -> Result<Exit, ToolError> {
         self.child.terminate();
@@ -108,10 +117,7 @@ impl Tool {
             if let Some(exit) = self.child.reap() {
                 return Ok(exit);
             }
-            if events.next(instant() + POLL).await == Event::Terminate {
-                self.kill(events).await;
-                return Err(ToolError::Terminated);
-            }
+            self.pause(events).await?;
         }
     }
 

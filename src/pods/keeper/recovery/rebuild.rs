@@ -12,7 +12,7 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use etcd_operator_etcd::db::Db;
+use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_etcd::wal::{self, DataDir, Owner, WalError};
 use etcd_operator_node::contract::{Order, RecoveryStep, Source};
 use etcd_operator_node::disk::{self, ArchiveError};
@@ -21,7 +21,7 @@ use etcd_operator_types::url::strict_address;
 use tokio::task::{JoinError, spawn_blocking};
 
 use super::Attempt;
-use crate::clock::{instant, sleep};
+use crate::clock::instant;
 use crate::keeper::Keeper;
 use crate::process::child::Exit;
 use crate::process::events::Event;
@@ -77,6 +77,11 @@ pub(super) enum RebuildError {
          member's data is unchanged, so request the recovery again"
     )]
     IncompleteReplay(u64),
+    #[error(
+        "after the replay of the log, the copy {0} {1}; the member's data is unchanged, so check \
+         the disk and request the recovery again"
+    )]
+    UnreadableCopy(PathBuf, #[source] DbError),
     #[error("etcdutl did not produce the data of member {}: {found:?}", owner.member)]
     WrongData { owner: Owner, found: DataDir },
 }
@@ -140,21 +145,37 @@ impl Attempt<'_> {
         let flags = isolated_flags(self.order, &paths.pki(), &copy)?;
         let etcd = Tool::spawn(&args.etcd, &flags, paths.recovery().join(ETCD_LOG))?;
         etcd.wait_until_ready(events, Check::LogApplied, self.order.etcd.metrics_port).await?;
-        // etcd is ready before it handles SIGTERM. Until then the signal ends it without a last
-        // commit, and with the same exit status as a shutdown. So only the database is evidence.
         let database = copy.join(DATABASE);
-        let deadline = instant() + COMMIT_TIMEOUT;
-        while !has_entry(&database, found.index) && instant() < deadline {
-            sleep(POLL).await;
-        }
-        let exit = etcd.stop(events).await?;
+        self.wait_for_commit(&etcd, &database, found.index).await?;
+        let exit = etcd.stop(&mut self.keeper.events).await?;
         if !exit.is_graceful() {
             return Err(RebuildError::Replay(exit, etcd.log_tail()));
         }
-        if !has_entry(&database, found.index) {
-            return Err(RebuildError::IncompleteReplay(found.index));
-        }
+        check_replayed(&database, found.index)?;
         Ok(database)
+    }
+
+    /// Waits until the database has the log up to `index`, or for [`COMMIT_TIMEOUT`].
+    ///
+    /// etcd is ready before it handles SIGTERM. Until then the signal ends it without a last
+    /// commit, and with the same exit status as a shutdown. So only the database is evidence.
+    async fn wait_for_commit(
+        &mut self,
+        etcd: &Tool,
+        database: &Path,
+        index: u64,
+    ) -> Result<(), ToolError> {
+        self.report_progress("committing the replayed log");
+        let deadline = instant() + COMMIT_TIMEOUT;
+        // A read may fail while etcd writes, so no error is final before etcd has exited.
+        while check_replayed(database, index).is_err() {
+            if instant() >= deadline {
+                tracing::warn!(index, "found no commit of the replayed log; stopping etcd");
+                break;
+            }
+            etcd.pause(&mut self.keeper.events).await?;
+        }
+        Ok(())
     }
 
     async fn restore_snapshot(&mut self, snapshot: &Path) -> Result<(), ToolError> {
@@ -203,10 +224,13 @@ impl Attempt<'_> {
     }
 }
 
-/// Whether a database is known to contain the log up to this index.
-fn has_entry(database: &Path, index: u64) -> bool {
-    let applied = Db::open(database).and_then(|mut db| db.applied_index());
-    applied.is_ok_and(|applied| applied >= index)
+/// Checks that a database contains the log up to this index.
+fn check_replayed(database: &Path, index: u64) -> Result<(), RebuildError> {
+    match Db::open(database).and_then(|mut db| db.applied_index()) {
+        Ok(applied) if applied >= index => Ok(()),
+        Ok(_) => Err(RebuildError::IncompleteReplay(index)),
+        Err(error) => Err(RebuildError::UnreadableCopy(database.to_owned(), error)),
+    }
 }
 
 /// The bump doubles with each lineage, so that it exceeds the sum of all earlier ones. Several
@@ -260,6 +284,13 @@ fn copy_dir(from: &Path, to: &Path) -> Result<(), PathError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unreadable_database_is_not_reported_as_an_incomplete_replay() {
+        let dir = tempfile::tempdir().unwrap();
+        let message = check_replayed(&dir.path().join("db"), 1).unwrap_err().to_string();
+        assert!(message.contains("db cannot be read: No such file"), "{message}");
+    }
 
     #[test]
     fn a_lineage_starts_above_all_earlier_ones_even_from_the_same_backup() {

@@ -14,7 +14,7 @@ use crate::keeper::common::{Bed, Node, etcd_bin};
 #[ignore = "needs etcd"]
 fn a_replay_that_ends_without_a_last_commit_loses_no_write() {
     let bed = Bed::new();
-    let node = recover_with_commits_every(&bed, "3s");
+    let node = recover_with_commits_every(&bed, "3s", OnSigterm::Dies);
     wait_step(&node, "replay", RecoveryStep::Done);
     node.wait_ready();
     assert_eq!(value(&node, "last").as_deref(), Some("acknowledged"));
@@ -24,7 +24,7 @@ fn a_replay_that_ends_without_a_last_commit_loses_no_write() {
 #[ignore = "needs etcd"]
 fn a_replay_that_is_never_committed_fails_and_keeps_the_data() {
     let bed = Bed::new();
-    let node = recover_with_commits_every(&bed, "1h");
+    let node = recover_with_commits_every(&bed, "1h", OnSigterm::Dies);
     let state = node.wait_state("the end of the recovery", |state| {
         let step = state.recovery.as_ref().map(|recovery| recovery.step);
         matches!(step, Some(RecoveryStep::Done | RecoveryStep::Failed))
@@ -34,8 +34,36 @@ fn a_replay_that_is_never_committed_fails_and_keeps_the_data() {
     assert!(node.archived().is_empty());
 }
 
+#[test]
+#[ignore = "needs etcd"]
+fn sigterm_ends_the_wait_for_the_commit_and_the_next_keeper_recovers() {
+    const TIMED_OUT: &str = "found no commit of the replayed log";
+    let bed = Bed::new();
+    let mut node = recover_with_commits_every(&bed, "1h", OnSigterm::ShutsDown);
+    node.wait_state("the wait for the commit", |state| {
+        state.recovery.as_ref().is_some_and(|recovery| recovery.message.contains("committing"))
+    });
+    assert!(node.stop_keeper().success());
+    assert!(!node.log().contains(TIMED_OUT), "{}", node.log());
+
+    // Without a signal, the same wait runs out.
+    fs::remove_file(node.etcd.with_extension("replayed")).unwrap();
+    node.start_keeper();
+    wait_step(&node, "replay", RecoveryStep::Done);
+    assert!(node.log().contains(TIMED_OUT), "{}", node.log());
+    node.wait_ready();
+    assert_eq!(value(&node, "last").as_deref(), Some("acknowledged"));
+}
+
+/// How the etcd that replays the log ends.
+#[derive(Clone, Copy)]
+enum OnSigterm {
+    Dies,
+    ShutsDown,
+}
+
 /// Requests the recovery of a sole member that does not start, and whose last write is only in its log.
-fn recover_with_commits_every(bed: &Bed, interval: &str) -> Node {
+fn recover_with_commits_every(bed: &Bed, interval: &str, on_sigterm: OnSigterm) -> Node {
     let mut node = bed.bootstrapped("cp1");
     node.stop_keeper();
     let database = node.data_dir().join("member/snap/db");
@@ -46,19 +74,22 @@ fn recover_with_commits_every(bed: &Bed, interval: &str) -> Node {
     node.stop_keeper();
     fs::write(&database, behind).unwrap();
 
-    node.etcd = wrap_etcd(bed, interval);
+    node.etcd = wrap_etcd(bed, interval, on_sigterm);
     request(&node, &recovery("replay", survivor(&node)));
     node.start_keeper();
     node
 }
 
-fn wrap_etcd(bed: &Bed, interval: &str) -> PathBuf {
+fn wrap_etcd(bed: &Bed, interval: &str, on_sigterm: OnSigterm) -> PathBuf {
+    let shuts_down = matches!(on_sigterm, OnSigterm::ShutsDown);
     let script = format!(
         r#"#!/bin/sh
 case "$*" in
 *--force-new-cluster*)
     touch "$0.replayed"
-    '{etcd}' "$@" --backend-batch-interval={interval} &
+    set -- "$@" --backend-batch-interval={interval}
+    if {shuts_down}; then exec '{etcd}' "$@"; fi
+    '{etcd}' "$@" &
     trap 'kill -KILL $!; wait; trap - TERM; kill -TERM $$' TERM
     wait
     exit 1 ;;
