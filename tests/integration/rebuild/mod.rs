@@ -60,6 +60,23 @@ fn each_refusal_names_the_way_out_and_changes_nothing() {
 
 #[test]
 #[ignore = "needs etcd, kubeadm and root"]
+fn a_backup_that_grows_during_the_checks_is_refused() {
+    let mut machines = Machines::up();
+    machines.ok("back_up && mv backup earlier && mkdir backup");
+    let newest = machines.ok("etcdctl put last write > /dev/null && back_up");
+    machines.ok("mv backup later && mv earlier backup");
+    machines.save_keys();
+    machines.ok("power_off; fingerprint new > blank");
+
+    let during_a_copy = "rebuild_and_meanwhile cp -r later/. backup";
+    machines.expect(during_a_copy, 6, &["the backup has grown", "switch the old machines off"]);
+    machines.ok("fingerprint new | diff blank -");
+    // The second copy adds nothing.
+    machines.expect(during_a_copy, 4, &[&format!("Write revision {newest} "), WAITS_FOR_API]);
+}
+
+#[test]
+#[ignore = "needs etcd, kubeadm and root"]
 fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_its_writes() {
     let mut machines = Machines::up();
     let uid = machines.get("etcd/kube-etcd", ".metadata.uid");
