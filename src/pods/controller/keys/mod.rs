@@ -159,7 +159,7 @@ async fn save_keys(
 }
 
 /// The request for all nodes. It leaves out each recipient whose private key the cluster holds,
-/// because whoever may read that Secret would get the CAs' keys with it.
+/// because any reader of that Secret would get the CAs' keys with it.
 async fn request(
     context: &Context,
     cluster: &EtcdCluster,
