@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::controller::start_controller;
 use super::harness::{Api, BOOT_ENDPOINT, ROOT, cluster, self_hosted};
-use crate::keeper::common::other_etcd;
+use crate::keeper::common::{etcd_bin, other_etcd};
 use crate::wait::{timeout_flag, wait_for_text};
 
 /// A key pair of age.
@@ -33,6 +33,19 @@ fn api_with_crds() -> Api {
         None,
     );
     api
+}
+
+/// Runs etcdctl on the API server's etcd.
+fn etcdctl(api: &Api, args: &[&str]) {
+    let output = Command::new(etcd_bin("etcdctl"))
+        .current_dir(api.folder.path())
+        .arg(format!("--endpoints=https://127.0.0.1:{}", api.port))
+        .args(["--cacert=ca.crt", "--cert=admin.crt", "--key=admin.key"])
+        .args(["dial-timeout", "command-timeout"].map(timeout_flag))
+        .args(args)
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {
@@ -109,6 +122,17 @@ fn the_keys_are_never_requested_for_a_recipient_that_the_cluster_may_hold() {
     set_identity(&inside.private);
     let recipients = wait_for_text("the keys are requested", requested, |text| !text.is_empty());
     assert_eq!(recipients, outside.public);
+
+    // The API server responds with an internal error to a read of what it cannot decrypt.
+    let stored = "/registry/secrets/kube-system/etcd-backup";
+    etcdctl(&api, &["put", stored, "k8s:enc:aescbc:v1:gone:data"]);
+    wait_for_text("the failure is reported", status, |text| text.contains("cannot read Secret"));
+    assert_eq!(requested(), outside.public, "a failed read leaves the earlier request");
+    etcdctl(&api, &["del", stored]);
+    wait_for_text("the Secret is missing", status, |text| text.contains("etcd-backup not found"));
+    assert_eq!(requested(), "");
+    set_identity(&inside.private);
+    wait_for_text("the keys are requested again", requested, |text| text == outside.public);
 
     set_identity(&format!("{}{}", inside.private, outside.private));
     wait_for_text("no recipient is left", status, |text| text.contains("keys of all recipients"));

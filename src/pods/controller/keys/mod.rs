@@ -32,6 +32,9 @@ const TICK: Duration = Duration::from_secs(3);
 const INTERVAL: Duration = Duration::from_secs(20);
 /// How long a node may take to deliver. Its agent reports a pod that does not start before that.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long the earlier requests stay while the API fails to return `identitySecret`. Withdrawing
+/// them removes a pod on each node, but their recipients cannot be checked or changed meanwhile.
+const SECRET_GRACE: Duration = Duration::from_secs(120);
 
 /// What outlives a pass. It may be lost at any time.
 #[derive(Default)]
@@ -39,6 +42,8 @@ struct Memory {
     buckets: Buckets,
     /// Since when each EtcdBackup has been waiting for a node, by its name.
     waiting_since: BTreeMap<String, Instant>,
+    /// Since when the API has failed to return each cluster's `identitySecret`, by the cluster's name.
+    unreadable_since: BTreeMap<String, Instant>,
 }
 
 /// `opted_in` returns the names of the clusters with `spec.backupKeys`, from a cache. Never returns.
@@ -79,6 +84,7 @@ async fn pass(context: &Context, opted_in: &BTreeSet<String>, memory: &mut Memor
     backups.retain(needs_keys);
     memory.buckets.retain(&backups);
     memory.waiting_since.retain(|name, _| backups.iter().any(|backup| backup.name_any() == *name));
+    memory.unreadable_since.retain(|name, _| opted_in.contains(name));
     for name in opted_in {
         let cluster = clusters::get(context, name).await?;
         let members: Vec<_> =
@@ -114,11 +120,17 @@ async fn save_keys(
     if backups.is_empty() {
         return withdraw(context, members).await;
     }
-    let request = match request(context, cluster, backups).await {
+    let request = request(context, cluster, backups).await;
+    let is_tolerated =
+        memory.tolerates(&cluster.name_any(), request.as_ref().err(), clock::instant());
+    let request = match request {
         Ok(request) => request,
         Err(error) => {
             memory.waiting_since.clear();
-            return refuse(context, members, backups, &error).await;
+            if !is_tolerated {
+                withdraw(context, members).await?;
+            }
+            return report_no_recipient(context, backups, &error).await;
         }
     };
     let healthy: Vec<_> =
@@ -181,14 +193,11 @@ async fn request(
     })
 }
 
-/// Stops the saving, because no recipient is known to be outside of the cluster.
-async fn refuse(
+async fn report_no_recipient(
     context: &Context,
-    members: &[&EtcdMember],
     backups: &[&EtcdBackup],
     error: &StoreError,
 ) -> Result<()> {
-    withdraw(context, members).await?;
     for backup in backups {
         let message = format!("no recipient is known to be outside of the cluster: {error}");
         status::write(context, backup, Some(status::failed(backup, message))).await?;
@@ -215,6 +224,17 @@ fn is_healthy(cluster: &EtcdCluster, member: &EtcdMember) -> bool {
 }
 
 impl Memory {
+    /// Records how a read of `identitySecret` has ended. Returns whether that is a failure of the
+    /// API within [`SECRET_GRACE`]. A missing, forbidden or invalid Secret is never tolerated.
+    fn tolerates(&mut self, cluster: &str, error: Option<&StoreError>, now: Instant) -> bool {
+        if !matches!(error, Some(StoreError::SecretUnreadable { .. })) {
+            self.unreadable_since.remove(cluster);
+            return false;
+        }
+        let since = self.unreadable_since.entry(cluster.to_owned()).or_insert(now);
+        now.duration_since(*since) < SECRET_GRACE
+    }
+
     /// Turns a wait that has lasted too long into a failure.
     fn time_out(&mut self, backup: &EtcdBackup, mut states: Vec<NodeState>) -> Vec<NodeState> {
         if !states.iter().any(NodeState::is_awaited) {
@@ -229,5 +249,27 @@ impl Memory {
             }
         }
         states
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unreadable_secret_is_tolerated_for_a_grace_period_that_a_success_restarts() {
+        let error = StoreError::SecretUnreadable {
+            field: "identitySecret".into(),
+            name: "etcd-backup".into(),
+            source: Box::new(kube::Error::Service("connection reset".into())),
+        };
+        let mut memory = Memory::default();
+        let start = clock::instant();
+        let end = start + SECRET_GRACE;
+        assert!(memory.tolerates("a", Some(&error), start));
+        assert!(!memory.tolerates("a", Some(&error), end));
+        assert!(memory.tolerates("b", Some(&error), end));
+        memory.tolerates("a", None, end);
+        assert!(memory.tolerates("a", Some(&error), end));
     }
 }
