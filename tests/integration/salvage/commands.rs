@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use etcd_client::{Permission, PermissionType};
+use etcd_client::{MemberAddOptions, Permission, PermissionType};
 use etcd_operator_salvage::{Input, REVISION_BUMP, restore, salvage};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
@@ -286,11 +286,14 @@ fn restores_without_etcdutl(etcd: &Path) {
 
     // A member that joins must be sent the keys, which the new log does not have.
     let (first, other) = (program.start(&data, &[]).unwrap(), Program::new(etcd));
-    first.runtime.block_on(first.client.clone().member_add([&*other.peer], None)).unwrap();
+    // It joins as a learner, as the operator's and kubeadm's members do. With a second voter, the
+    // leader would step down whenever that one is silent for the election timeout of 100 ms.
+    let as_learner = Some(MemberAddOptions::new().with_is_learner());
+    first.runtime.block_on(first.client.clone().member_add([&*other.peer], as_learner)).unwrap();
     let cluster = format!("--initial-cluster=default={},other={}", program.peer, other.peer);
     let flags = ["--name=other", "--initial-cluster-state=existing", &cluster];
     let joined = other.start(&data.with_file_name("joined"), &flags).unwrap();
-    assert!(joined.keys(0).unwrap() == first.keys(0).unwrap());
+    assert!(joined.local_keys().unwrap() == first.keys(0).unwrap());
 }
 
 #[test]

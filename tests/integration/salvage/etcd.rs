@@ -93,8 +93,17 @@ impl Etcd {
 
     /// The keys at a revision, or at the current one for 0, and the current revision.
     pub fn keys(&self, revision: i64) -> Result<(Keys, i64), etcd_client::Error> {
+        self.read_all(GetOptions::new().with_revision(revision))
+    }
+
+    /// The keys and the revision that this member has applied. A learner serves no other read.
+    pub fn local_keys(&self) -> Result<(Keys, i64), etcd_client::Error> {
+        self.read_all(GetOptions::new().with_serializable())
+    }
+
+    fn read_all(&self, options: GetOptions) -> Result<(Keys, i64), etcd_client::Error> {
         let mut kv = self.client.kv_client().max_decoding_message_size(usize::MAX);
-        let options = GetOptions::new().with_all_keys().with_revision(revision);
+        let options = options.with_all_keys();
         let all = self.runtime.block_on(kv.get("", Some(options)))?;
         let keys = all.kvs().iter().map(|it| {
             let numbers = [it.create_revision(), it.mod_revision(), it.version(), it.lease()];
