@@ -271,15 +271,33 @@ async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_
     members[0].signal(Signal::STOP);
     for number in 0..8000 {
         let (mut kv, key) = (etcd.kv_client(), format!("/o/{number}"));
-        writes.spawn(async move { kv.txn(create(&key, vec![b'x'; 2000])).await });
+        writes.spawn(async move {
+            let response = kv.txn(create(&key, vec![b'x'; 2000])).await;
+            (key, response)
+        });
     }
     let first = tokio::time::timeout(crate::keeper::common::PATIENCE, writes.join_next()).await;
-    let error = first.unwrap().unwrap().unwrap().unwrap_err();
+    let (_, response) = first.unwrap().unwrap().unwrap();
+    let error = response.unwrap_err();
     assert!(error.to_string().contains("too many requests"), "{error}");
     members[0].signal(Signal::CONT);
-    let applied = writes.join_all().await.into_iter().flatten().filter(|it| it.succeeded()).count();
+    let mut applied = 0_i64;
+    for (key, response) in writes.join_all().await {
+        match response {
+            Ok(response) => assert!(response.succeeded(), "{key} conflicted with itself"),
+            // The relay holds a write without a deadline for 30 s, and then promises neither
+            // outcome. After a second create, the key exists in both cases.
+            Err(error) if error.to_string().contains("may or may not be applied") => {
+                etcd.txn(create(&key, "again")).await.unwrap();
+            }
+            Err(_) => continue,
+        }
+        applied += 1;
+    }
+    // No outcome was unknown for lack of a receipt.
+    assert_eq!(relay.metric(r#"attempts_in_doubt_total{outcome="unknown"}"#), 0.0);
     let count = etcd_client::GetOptions::new().with_prefix().with_count_only();
-    assert_eq!(etcd.get("/o/", Some(count)).await.unwrap().count(), applied as i64);
+    assert_eq!(etcd.get("/o/", Some(count)).await.unwrap().count(), applied);
     assert!(applied > 3000, "{applied}");
     assert_eq!(relay.metric(r#"bare_writes_total{reason="no_slot"}"#), 0.0);
 }
