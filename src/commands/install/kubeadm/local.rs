@@ -25,6 +25,16 @@ const OPEN_FOR: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(250);
 const DEFAULT_CLUSTER: &str = "kube-etcd";
 const DEFAULT_NAMESPACE: &str = "kube-system";
+/// All static pods that an agent writes, each as `<pod>-<cluster>.yaml`.
+const STATIC_PODS: [&str; 7] = [
+    "etcd",
+    "relay-etcd",
+    "rehearsal-etcd",
+    "expiry-etcd",
+    "keys-etcd",
+    "drill-etcd",
+    "proof-etcd",
+];
 
 /// Where the node has the cluster's files.
 #[derive(Args, Debug)]
@@ -83,7 +93,7 @@ impl LocalArgs {
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
         let manifest = Manifest::read(&file).map_err(of_manifest)?;
         let manifest = manifest.ok_or_else(|| LocalError::Missing(file.clone()))?;
-        let pods = ["etcd", "relay-etcd", "rehearsal-etcd", "expiry-etcd", "keys-etcd"]
+        let pods = STATIC_PODS
             .map(|pod| self.static_pod_path.join(format!("{pod}-{}.yaml", self.cluster)));
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
             say!("kubeadm's own pod runs etcd on this node already.");
@@ -159,7 +169,36 @@ async fn until_open(address: SocketAddr) {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_release_removes_the_temporary_pods_of_its_cluster_only() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path();
+        fs::create_dir_all(root.join("data/member/wal")).unwrap();
+        fs::create_dir_all(root.join("namespace/own")).unwrap();
+        // Without an IP address in the peer URL, the release does not wait for an etcd.
+        let manifest = include_str!("../../../../tests/fixtures/kubeadm/etcd.yaml")
+            .replace("10.0.0.1", "cp1")
+            .replace("/var/lib/etcd", root.join("data").to_str().unwrap());
+        fs::write(root.join(MANIFEST), manifest).unwrap();
+        let pods = ["drill-etcd-own.yaml", "proof-etcd-own.yaml", "drill-etcd-other.yaml"];
+        for pod in pods {
+            fs::write(root.join(pod), "{}").unwrap();
+        }
+        let args = LocalArgs {
+            cluster: "own".into(),
+            namespace: "namespace".into(),
+            static_pod_path: root.to_owned(),
+            operator_root: root.to_owned(),
+        };
+        args.release().await.unwrap();
+        let left = Vec::from_iter(pods.into_iter().filter(|pod| root.join(pod).exists()));
+        assert_eq!(left, ["drill-etcd-other.yaml"]);
+        assert!(root.join(MANIFEST).exists());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_failed_wait_names_its_cause() {
