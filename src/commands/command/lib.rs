@@ -3,6 +3,7 @@
 
 pub mod api_error;
 pub mod api_flags;
+pub mod console;
 pub mod help;
 pub mod identity;
 pub mod mode;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_command::console::Console;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryState, RecoveryStep, Source, State};
 use etcd_operator_node::files::sync_parent;
 
 use crate::collect::has_quorum;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::request;
 use crate::target::keeper_state;

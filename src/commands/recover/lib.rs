@@ -9,7 +9,6 @@
 mod certificates;
 mod collect;
 mod commands;
-mod console;
 mod control_plane;
 pub mod error;
 mod follow;

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_backup::datastore::{has_cluster, what_goes_back};
+use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryStep, Source};
@@ -20,7 +21,6 @@ use etcd_operator_plan::survivor::{self, is_only_member, next_lineage, why_not_s
 use etcd_operator_salvage::Input;
 use etcd_operator_types::inspection::{Data, Report};
 
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::follow::{follow, print_next_steps};
 use crate::preconditions::{

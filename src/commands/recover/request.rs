@@ -3,13 +3,13 @@
 use std::fs::{File, TryLockError};
 
 use etcd_operator_client::{clock, unique_id};
+use etcd_operator_command::console::Console;
 use etcd_operator_node::binary::boot_id;
 use etcd_operator_node::contract::{FORMAT, Paths, Recovery, Source};
 use etcd_operator_node::files::{read, write};
 use etcd_operator_types::inspection::Report;
 use serde::{Deserialize, Serialize};
 
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::mode::keeper_runs_member;
 use crate::target::keeper_state;

@@ -1,7 +1,29 @@
 //! How the commands follow work that the controller or a keeper does.
 //!
-//! A command polls in a loop that a [`Follower`] paces, times out and keeps from being silent. On a
-//! terminal, `pivot`, `adopt` and `release` also draw a [`checklist`] on the [`screen`].
+//! A command decides what its stages and events are. The rest is shared:
+//!
+//! | Part | Job |
+//! |---|---|
+//! | [`Follower`] | Paces the polling loop, times it out, and ends a long silence. |
+//! | [`BlockTimer`] | Tells when the operator has been blocked for long enough to give up. |
+//! | [`checklist`] | Times the stages, and renders them as a frame. |
+//! | [`screen`] | Redraws that frame on a terminal, and prints a log anywhere else. |
+//! | [`log_line`] | Formats each line of a log. |
+//!
+//! `pivot`, `adopt` and `release` show a checklist on the screen. `recover` and `rebuild` always
+//! print a log, and get their follower from a [`Console`](crate::console::Console):
+//!
+//! ```text
+//! let mut follower = console.follower(timeout);
+//! while follower.next_poll().await {
+//!     match read_state().await {
+//!         Ok(state) if state.is_done => return Ok(()),
+//!         Ok(state) => follower.show(state.message),
+//!         Err(_) => follower.back_off(),
+//!     }
+//! }
+//! Err(TimedOut(follower.waiting_for))
+//! ```
 
 pub mod checklist;
 pub mod screen;
@@ -11,6 +33,8 @@ use std::time::Duration;
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::Pace;
 use etcd_operator_types::HoldReason;
+
+use crate::output::{duration, one_line};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After this time without output, a command says what it is waiting for.
@@ -117,6 +141,11 @@ impl Follower {
         }
         self.waiting_for = waiting_for;
     }
+}
+
+/// A line of a log, with the time since the start: ` 1m05s  Removing boot etcd`.
+pub fn log_line(elapsed: Duration, text: &str) -> String {
+    format!("{:>6}  {}", duration(elapsed), one_line(text))
 }
 
 /// Times how long the operator has been blocked for the same reason. A short block clears by

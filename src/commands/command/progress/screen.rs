@@ -1,6 +1,6 @@
-//! The lines at the bottom of a terminal, which are redrawn in place.
+//! The lines at the bottom of a terminal, which are redrawn in place. If stdout is no terminal,
+//! nothing is drawn, and notes and events become the lines of a log.
 
-use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -8,6 +8,8 @@ use etcd_operator_client::clock;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::checklist::Frame;
+use super::{Follower, log_line};
+use crate::console::Console;
 use crate::output::{Theme, one_line, say, style};
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,9 +57,18 @@ impl Screen {
         }
     }
 
-    /// Prints a permanent line above the frame.
-    pub fn print_above(&self, line: &str) {
-        self.bar.suspend(|| say!("{}", one_line(line)));
+    /// Prints a permanent line: above the frame on a terminal, and otherwise in the log.
+    pub fn note(&self, elapsed: Duration, text: &str) {
+        if self.is_live() {
+            self.bar.suspend(|| say!("{}", one_line(text)));
+        } else {
+            say!("{}", log_line(elapsed, text));
+        }
+    }
+
+    /// A follower that logs its events, unless the frame on a terminal shows them.
+    pub fn follower(&self, timeout: Duration) -> Follower {
+        if self.is_live() { Follower::new(timeout) } else { Console::Stdout.follower(timeout) }
     }
 
     /// Hides the frame while another program writes to the terminal.
@@ -85,10 +96,14 @@ impl Drop for Screen {
     }
 }
 
-/// Keeps calling `draw`, so that the times stay current while a request is slow.
-pub async fn redraw(draw: impl Fn()) -> Infallible {
+/// Keeps calling `draw` until `work` is done, so that the times stay current while a request is slow.
+pub async fn redraw_during<T>(work: impl Future<Output = T>, draw: impl Fn()) -> T {
+    let mut work = std::pin::pin!(work);
     loop {
         draw();
-        clock::sleep(REDRAW_INTERVAL).await;
+        tokio::select! {
+            result = &mut work => return result,
+            () = clock::sleep(REDRAW_INTERVAL) => {}
+        }
     }
 }

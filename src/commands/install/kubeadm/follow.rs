@@ -8,11 +8,10 @@ use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus, EtcdClusterStatus}
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::is_slow;
 use etcd_operator_command::api_error::describe;
-use etcd_operator_command::output::say;
 use etcd_operator_command::progress::checklist::{Checklist, Frame, Notice};
-use etcd_operator_command::progress::screen::{Screen, redraw};
+use etcd_operator_command::progress::screen::{Screen, redraw_during};
 use etcd_operator_command::progress::{BlockTimer, Follower};
-use etcd_operator_types::HoldReason;
+use etcd_operator_types::{HoldReason, WaitFor};
 use kube::{Api, ResourceExt as _};
 
 use super::error::{KubeadmError, has_failed};
@@ -35,11 +34,8 @@ pub(super) async fn follow(
     let name = requested.name_any();
     let generation = requested.metadata.generation.unwrap_or(0);
     let mut view = View::new(goal, requested);
-    let mut follower = Follower::new(timeout);
+    let mut follower = view.screen.follower(timeout);
     let mut block = BlockTimer::default();
-    if !view.screen.is_live() {
-        follower = follower.printing(log_line);
-    }
     let mut wait = Wait::new(NOT_RECONCILED);
     while view.draw_during(follower.next_poll()).await {
         let response = view.draw_during(clock::within(READ_TIMEOUT, api.get_opt(&name))).await;
@@ -58,53 +54,71 @@ pub(super) async fn follow(
                 match block.observe(&reason, clock::instant(), grace_period) {
                     true if has_failed(&reason) => return Err(KubeadmError::Failed(message)),
                     true => return Err(KubeadmError::Blocked { reason, message }),
-                    false => message,
+                    false => Message::of_status(&reason, &message),
                 }
             }
-            Some(Ok(Some(_))) => NOT_RECONCILED.into(),
+            Some(Ok(Some(_))) => Message::whole(NOT_RECONCILED),
             Some(Err(error)) if !is_slow(&error) => {
                 follower.back_off();
-                format!("The API fails: {}", describe(&error))
+                Message::whole(&format!("The API fails: {}", describe(&error)))
             }
             Some(Err(_)) | None => {
                 follower.back_off();
-                "The API is slow to respond".into()
+                Message::whole("The API is slow to respond")
             }
         };
         view.remark.clear();
-        if !message.is_empty() {
+        if !message.text.is_empty() {
             view.remark = wait.observe(message, follower.elapsed()).to_owned();
             follower.waiting_for.clone_from(&view.remark);
         }
     }
-    Err(KubeadmError::TimedOut(wait.message))
+    Err(KubeadmError::TimedOut(wait.message.text))
+}
+
+/// What one poll has to report, in a long and a short form.
+struct Message {
+    text: String,
+    summary: String,
+}
+
+impl Message {
+    /// A message that is never shortened.
+    fn whole(text: &str) -> Self {
+        Self { text: text.into(), summary: text.into() }
+    }
+
+    /// The message of a wait is "Waiting for X: details", and its summary is "Waiting for X". The
+    /// status has both parts in one field. Only the display depends on this form.
+    fn of_status(reason: &str, text: &str) -> Self {
+        let is_wait = reason.parse::<WaitFor>().is_ok();
+        match text.split_once(": ") {
+            Some((summary, _details)) if is_wait => {
+                Self { text: text.into(), summary: summary.into() }
+            }
+            _ => Self::whole(text),
+        }
+    }
 }
 
 /// What the operator is waiting for, and since when.
 struct Wait {
-    message: String,
+    message: Message,
     since: Duration,
 }
 
 impl Wait {
-    fn new(message: &str) -> Self {
-        Self { message: message.into(), since: Duration::ZERO }
-    }
-
-    /// Shortens "Waiting for X: details" to "Waiting for X". The status has both parts in one
-    /// field. Only the display depends on this, and any other message is shown whole.
-    fn summary(message: &str) -> &str {
-        let summary = message.split_once(": ").filter(|_| message.starts_with("Waiting for "));
-        summary.map_or(message, |(summary, _)| summary)
+    fn new(text: &str) -> Self {
+        Self { message: Message::whole(text), since: Duration::ZERO }
     }
 
     /// Returns the text to show: the summary, or the whole message once the wait is long.
-    fn observe(&mut self, message: String, now: Duration) -> &str {
-        if Self::summary(&message) != Self::summary(&self.message) {
+    fn observe(&mut self, message: Message, now: Duration) -> &str {
+        if message.summary != self.message.summary {
             self.since = now;
         }
         self.message = message;
-        if now < self.since + NORMAL_WAIT { Self::summary(&self.message) } else { &self.message }
+        if now < self.since + NORMAL_WAIT { &self.message.summary } else { &self.message.text }
     }
 }
 
@@ -117,10 +131,6 @@ pub fn grace_period(reason: HoldReason) -> Duration {
         HoldReason::AdoptionRefused => 20,
         _ => 10,
     })
-}
-
-fn log_line(elapsed: Duration, text: &str) {
-    say!("{}:{:02}  {text}", elapsed.as_secs() / 60, elapsed.as_secs() % 60);
 }
 
 /// What the command shows.
@@ -157,11 +167,7 @@ impl View {
         if let Some(backup) = &adoption.backup
             && adoption.backup != self.adoption.backup
         {
-            let line = format!("Took a backup: {backup}");
-            if self.screen.is_live() {
-                self.screen.print_above(&line);
-            }
-            follower.print(&line);
+            self.screen.note(self.started.elapsed(), &format!("Took a backup: {backup}"));
         }
         node_changes(&self.adoption.nodes, &adoption.nodes).for_each(|line| follower.print(&line));
         self.checklist.enter(self.started.elapsed(), self.goal.stage(adoption));
@@ -185,10 +191,7 @@ impl View {
     }
 
     async fn draw_during<T>(&self, wait: impl Future<Output = T>) -> T {
-        tokio::select! {
-            result = wait => result,
-            never = redraw(|| self.draw()) => match never {},
-        }
+        redraw_during(wait, || self.draw()).await
     }
 
     /// Draws the last frame, and returns the last status.
@@ -200,7 +203,7 @@ impl View {
     }
 }
 
-/// One line for each member that has begun or finished to change hands.
+/// One line for each member whose takeover or release has begun or ended.
 fn node_changes(before: &[AdoptedNode], now: &[AdoptedNode]) -> impl Iterator<Item = String> {
     now.iter().filter_map(|node| {
         let was = before.iter().find(|earlier| earlier.name == node.name).map(NodeState::of);
@@ -232,10 +235,12 @@ mod tests {
     fn the_details_of_a_wait_appear_once_it_is_long() {
         let mut wait = Wait::new("");
         let long = "Waiting for the relays: Connection refused";
-        assert_eq!(wait.observe(long.into(), NORMAL_WAIT), "Waiting for the relays");
-        assert_eq!(wait.observe(long.into(), NORMAL_WAIT * 2), long);
+        let waiting = || Message::of_status("ApiServersConnect", long);
+        assert_eq!(Message::of_status("AdoptionRefused", long).summary, long);
+        assert_eq!(wait.observe(waiting(), NORMAL_WAIT), "Waiting for the relays");
+        assert_eq!(wait.observe(waiting(), NORMAL_WAIT * 2), long);
         assert_eq!(
-            wait.observe("The API fails: 403".into(), NORMAL_WAIT * 3),
+            wait.observe(Message::whole("The API fails: 403"), NORMAL_WAIT * 3),
             "The API fails: 403"
         );
     }

@@ -2,19 +2,14 @@
 
 use std::time::Duration;
 
-use etcd_operator_command::output::{duration, one_line};
 use etcd_operator_command::progress::checklist::{Notice, NoticeKind};
+use etcd_operator_command::progress::log_line;
 
 use super::stage::Stage;
 use super::view::{BOOT, Member, Membership, View};
 
 /// A notice whose text keeps changing, as with a count in it, is logged at most this often.
 const NOTICE_REPEATS_AFTER: Duration = Duration::from_secs(30);
-
-/// A line of the log, with the time since the command started.
-pub(super) fn log_line(now: Duration, text: &str) -> String {
-    format!("{:>6}  {}", duration(now), one_line(text))
-}
 
 /// What has been logged.
 #[derive(Default)]

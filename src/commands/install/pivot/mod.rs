@@ -33,7 +33,7 @@ use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock;
 use etcd_operator_client::installation::pods;
 use etcd_operator_client::process::shutdown_signal;
-use etcd_operator_command::progress::screen::{Screen, redraw};
+use etcd_operator_command::progress::screen::{Screen, redraw_during};
 use etcd_operator_command::runtime;
 use kube::{Api, Client};
 use outcome::Outcome;
@@ -80,11 +80,10 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         stops_boot,
     };
     let outcome = tokio::select! {
-        outcome = watch.run() => outcome,
+        outcome = redraw_during(watch.run(), || reporter.draw()) => outcome,
         () = interrupted(stops_boot, reporter) => Outcome::Interrupted,
         never = list_members(&members, &args.name, reporter) => match never {},
         never = report_pods(servers.client(), &args, reporter) => match never {},
-        never = redraw(|| reporter.draw()) => match never {},
     };
     reporter.close(&outcome);
     if matches!(outcome, Outcome::Done { .. }) && args.goal() == Goal::Pivot {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::args::{Output, PivotArgs};
 use super::cluster::CheckResult;
-use super::log::{Log, log_line};
+use super::log::Log;
 use super::outcome::Outcome;
 use super::summary;
 use super::view::View;
@@ -84,8 +84,7 @@ impl<'a> Reporter<'a> {
         match self.args.output {
             Output::Json => self.print_json(json!({"note": text})),
             Output::Text if !self.is_due(text) => {}
-            Output::Text if self.screen.is_live() => self.screen.print_above(text),
-            Output::Text => outln!("{}", log_line(self.started.elapsed(), text)),
+            Output::Text => self.screen.note(self.started.elapsed(), text),
         }
     }
 

@@ -2,10 +2,10 @@
 //! the backups.
 
 use clap::Args;
+use etcd_operator_command::console::Console;
 
 use super::flags::{ComparisonFlags, GoneFlag, SalvageFlags};
 use crate::collect::collect;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::preconditions::check_others_gone;
 use crate::procedure::{Rebuild, RebuildFlags};

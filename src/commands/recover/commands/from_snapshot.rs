@@ -9,6 +9,7 @@ use clap::Args;
 use etcd_operator_backup::{
     DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, write_plain,
 };
+use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::outln;
@@ -19,7 +20,6 @@ use etcd_operator_plan::sources::{Condition, Consent, Kind};
 
 use super::flags::GoneFlag;
 use crate::collect::collect;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::preconditions::{check_others_gone, check_space};
 use crate::procedure::{Rebuild, RebuildFlags};

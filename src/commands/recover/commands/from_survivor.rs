@@ -1,10 +1,10 @@
 //! `recover from-survivor`: a rebuild whose only source is the data of this node's member as it is.
 
 use clap::Args;
+use etcd_operator_command::console::Console;
 
 use super::flags::{ComparisonFlags, GoneFlag};
 use crate::collect::collect;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::procedure::{Rebuild, RebuildFlags};
 use crate::target::Target;

@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use etcd_operator_command::console::Console;
 use etcd_operator_command::output::{Format, Output, confirm, say};
 use etcd_operator_node::contract::{Paths, Recovery, Source};
 use etcd_operator_node::control_plane::{ApiServerError, STATIC_PODS};
@@ -17,7 +18,6 @@ use etcd_operator_types::inspection::Report;
 use super::flags::{ComparisonFlags, SalvageFlags};
 use super::outcome::{ApiServerState, Ending, Outcome};
 use crate::collect::collect;
-use crate::console::Console;
 use crate::control_plane::ControlPlane;
 use crate::error::RecoverError;
 use crate::follow::{START_OTHER_NODES, follow, is_recorded};

@@ -1,11 +1,11 @@
 //! `recover retire`: fences this node's member.
 
 use clap::Args;
+use etcd_operator_command::console::Console;
 use etcd_operator_command::output::outln;
 use etcd_operator_node::contract::Source;
 
 use crate::collect::collect;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::follow::follow;
 use crate::preconditions::check_quorum_lost;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use etcd_operator_client::clock;
+use etcd_operator_command::console::Console;
 use etcd_operator_command::output::{Format, Output, outln};
 use etcd_operator_node::contract::{Recovery, RecoveryStep, Source, State};
 use etcd_operator_node::files::read;
@@ -11,7 +12,6 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::certificates;
-use crate::console::Console;
 use crate::error::RecoverError;
 use crate::follow::{describe, follow, is_recorded, print_next_steps, wait_until_serving};
 use crate::request;

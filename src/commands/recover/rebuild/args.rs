@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_backup::history::{Moment, MomentError};
+use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{Format, Output};
 use etcd_operator_types::url;
 use serde_json::{Value, json};
-
-use crate::console::Console;
 
 const EXIT_CODES: &str = "Exit codes:
   0    Rebuilt, prepared for the installer, or all checks passed (--dry-run)

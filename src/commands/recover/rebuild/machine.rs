@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_backup::keys::Bundle;
+use etcd_operator_command::console::Console;
 use etcd_operator_node::disk::check_room;
 use rustix::fs::{FlockOperation, flock};
 
 use super::error::{Result, at, failed, refuse};
-use crate::console::Console;
 use crate::preconditions::DB_COPIES;
 
 pub(super) const KUBERNETES_DIR: &str = "/etc/kubernetes";

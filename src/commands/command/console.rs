@@ -4,19 +4,21 @@ use std::fmt::Display;
 use std::io::Write as _;
 use std::time::Duration;
 
-use etcd_operator_command::output::{print, printable};
-use etcd_operator_command::progress::Follower;
+use crate::output::{print, printable};
+use crate::progress::{Follower, log_line};
 
 /// The stream for the administrator's text.
 #[derive(Clone, Copy)]
-pub(crate) enum Console {
+pub enum Console {
+    /// The usual stream.
     Stdout,
+    /// The stream while stdout is reserved for JSON.
     Stderr,
 }
 
 impl Console {
-    /// Prints a line. A closed stream does not end a recovery half way.
-    pub(crate) fn say(self, text: impl Display) {
+    /// Prints a line. A closed stream does not end a command half way.
+    pub fn say(self, text: impl Display) {
         let line = format!("{text}\n");
         match self {
             Self::Stdout => print(&line),
@@ -25,7 +27,7 @@ impl Console {
     }
 
     /// Prints a heading and a numbered list, unless that is empty.
-    pub(crate) fn list(self, heading: &str, items: &[impl Display]) {
+    pub fn list(self, heading: &str, items: &[impl Display]) {
         if !items.is_empty() {
             self.say(heading);
         }
@@ -34,15 +36,11 @@ impl Console {
         }
     }
 
-    /// Paces a polling loop that prints its progress here.
-    pub(crate) fn follower(self, timeout: Duration) -> Follower {
+    /// Paces a polling loop that logs its progress here.
+    pub fn follower(self, timeout: Duration) -> Follower {
         Follower::new(timeout).printing(match self {
-            Self::Stdout => |elapsed, text| Self::Stdout.progress(elapsed, text),
-            Self::Stderr => |elapsed, text| Self::Stderr.progress(elapsed, text),
+            Self::Stdout => |elapsed, text| Self::Stdout.say(log_line(elapsed, text)),
+            Self::Stderr => |elapsed, text| Self::Stderr.say(log_line(elapsed, text)),
         })
-    }
-
-    fn progress(self, elapsed: Duration, text: &str) {
-        self.say(format!("  {}s: {text}", elapsed.as_secs()));
     }
 }
