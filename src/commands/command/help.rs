@@ -7,8 +7,8 @@ use crate::output::table;
 /// A title, and the commands under it.
 pub type Group = (&'static str, &'static [&'static str]);
 
-/// Gives a program its whole help. `name` is what users type. Each paragraph of `examples` is a
-/// comment and a command line, which says whose example it is.
+/// Adds the groups and the examples to a program's help. `name` is what users type. Each paragraph
+/// of `examples` is a comment and a command line, and is shown in the help of the command it calls.
 #[must_use]
 pub fn complete(command: Command, name: &str, groups: &[Group], examples: &str) -> Command {
     with_examples(grouped(command, groups), name, examples)

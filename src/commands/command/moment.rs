@@ -72,7 +72,7 @@ impl To {
         space: &DiskReserve,
     ) -> Result<Extracted, Error> {
         let store = Store::directory(dir)?.with_keys(keys);
-        // If this fails, the extraction fails too, and with advice that it has tried.
+        // An error here is not returned: the extraction then fails too, and gives better advice.
         let described = self.describe(dir).await;
         let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
         let moment = described.unwrap_or_else(|_| self.moment().describe(&local_zone()));

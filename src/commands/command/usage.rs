@@ -9,7 +9,7 @@ use crate::output::{Format, Output, Theme, print, say, table};
 const ROWS: usize = 8;
 const BAR_WIDTH: u64 = 24;
 
-/// Prints it on stdout.
+/// Prints the usage on stdout, as tables or as JSON.
 pub fn show(usage: &Usage, format: Format) {
     match format.output {
         Output::Json => say!("{:#}", serde_json::json!(usage)),

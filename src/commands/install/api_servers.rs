@@ -21,9 +21,9 @@ const DEFAULT_PORT: u16 = 6443;
 
 #[derive(Debug, Default)]
 pub(crate) struct Discovered {
-    /// Those known to run now.
+    /// The URLs of the API servers that are known to run now.
     pub(crate) running: Vec<String>,
-    /// Those, and the ones that may come, in the order in which to try them.
+    /// The running API servers and those that may start later, in the order in which to try them.
     pub(crate) all: Vec<String>,
 }
 

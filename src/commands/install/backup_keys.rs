@@ -16,7 +16,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::{Map, Value, json};
 
-/// How long a command waits for the first version. The operator goes on without it.
+/// How long a command waits until the keys are first saved. The operator keeps trying afterwards.
 const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The error for `--backup-keys` without a recipient.

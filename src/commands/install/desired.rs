@@ -35,9 +35,9 @@ pub(crate) struct Desired {
     pub(crate) mode: Mode,
     pub(crate) member_dirs: KubeadmDirs,
     pub(crate) backup_secrets: Vec<String>,
-    /// Empty keeps the installed ones.
+    /// An empty list keeps the installed pull secrets.
     pub(crate) image_pull_secrets: Vec<String>,
-    /// `None` keeps the installed one.
+    /// `None` keeps the installed SELinux type.
     pub(crate) selinux_type: Option<String>,
     pub(crate) settings: Settings,
     /// The directories that the agent uses.

@@ -21,7 +21,8 @@ pub(crate) async fn check(
     if !image::is_in_no_registry(&desired.image) {
         return Ok(());
     }
-    // If the trial pod is refused, the policy is unknown. The wait for the real pods reports both.
+    // If the trial pod is refused, the policy is unknown. The wait for the real pods then reports a
+    // refusal or a failed pull.
     match admitted_policy(client, &desired.namespace, manifests).await.as_deref() {
         Some("Always") => Err(InstallError::Checks(vec![image::needs_registry(&desired.image)])),
         Some(_) | None => Ok(()),

@@ -54,7 +54,7 @@ impl<'a> ControlPlane<'a> {
         if self.is_controller_manager_stopped() {
             let mut running =
                 Processes::of_machine(Path::new(ROOT)).on_host_network(CONTROLLER_MANAGER);
-            // That of another cluster has another kubeconfig.
+            // The controller manager of another cluster has another kubeconfig.
             if let Ok(Some(manifest)) = Manifest::read(&self.stopped_manifest())
                 && let Some(own) = manifest.arguments().get("kubeconfig")
             {

@@ -105,14 +105,28 @@ pub(crate) async fn wait_until_serving(
 /// The keeper's state outlasts a power cut, so etcd itself is asked too.
 async fn is_serving(paths: &Paths, lineage: u64) -> bool {
     let Some(state) = keeper_state(paths) else { return false };
-    is_recorded(&state, lineage) == Some(true) && has_quorum(paths, &state).await
+    LineageState::of(&state, lineage) == LineageState::Recorded && has_quorum(paths, &state).await
 }
 
-/// Whether the recovered cluster holds the record that supersedes earlier lineages. `None` if this
-/// lineage was not started on this node.
-pub(crate) fn is_recorded(state: &State, lineage: u64) -> Option<bool> {
-    let started = state.started_lineage.as_ref()?;
-    (started.lineage == lineage).then_some(started.is_recorded)
+/// How far a lineage has got on this node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LineageState {
+    /// The keeper has started no lineage, or another one.
+    NotStartedHere,
+    /// The keeper has started it, but the recovered cluster does not hold its record yet.
+    Unrecorded,
+    /// The recovered cluster holds the record that supersedes earlier lineages.
+    Recorded,
+}
+
+impl LineageState {
+    pub(crate) fn of(state: &State, lineage: u64) -> Self {
+        match state.started_lineage.as_ref().filter(|started| started.lineage == lineage) {
+            None => Self::NotStartedHere,
+            Some(started) if started.is_recorded => Self::Recorded,
+            Some(_) => Self::Unrecorded,
+        }
+    }
 }
 
 /// Removes a request that the keeper has not picked up, so that it is not carried out unattended

@@ -56,7 +56,7 @@ pub(crate) struct Rebuild<'a> {
     has_offered_backups: bool,
     /// What `recover from-snapshot` needs on this node, besides a backup.
     from_snapshot_flags: Vec<String>,
-    // These are dropped in this order.
+    // Fields are dropped in order: first the sources' files, then their directory, then the lock.
     pub(crate) sources: Sources,
     work_dir: WorkDir,
     _lock: Lock,
@@ -150,8 +150,8 @@ impl<'a> Rebuild<'a> {
         self.sources.add(member);
     }
 
-    /// Takes that offer back if the last recovery has failed on the same log. Not every damage can be
-    /// seen without running etcd.
+    /// Withdraws the member's data as a source if the last recovery has failed on the same log. Not
+    /// all damage can be seen without running etcd.
     pub(crate) fn withdraw_member_if_tried(&mut self) {
         if let Some(last) = request::current(self.paths)
             && own_data(self.report).is_some_and(|own| last.from == as_survivor(own))
@@ -295,7 +295,8 @@ impl<'a> Rebuild<'a> {
         Ok(as_survivor(own))
     }
 
-    /// Checks that the snapshot may replace the data. Returns what goes back with it.
+    /// Checks that the snapshot may replace the data. Returns the parts of the operator's own state
+    /// that a backup would revert.
     fn check_snapshot(
         &self,
         best: &Evaluated,

@@ -90,7 +90,8 @@ impl Report {
         }
     }
 
-    /// One entry for the checks that have passed, those that have failed, and each reason.
+    /// Groups the checks: those that passed, those that failed, and the skipped ones by their
+    /// reason.
     fn outcomes(&self) -> String {
         let mut passed = Vec::new();
         let mut failed = Vec::new();

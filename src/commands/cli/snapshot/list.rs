@@ -31,7 +31,7 @@ impl List {
         let mut catalog = Catalog::of(&store).await?;
         let is_continuous = !catalog.segments.is_empty();
         let stored = catalog.windows();
-        // Only the content of the files shows which windows can be had.
+        // A damaged file shortens its window, and only reading the files reveals the damage.
         let damage =
             if is_continuous { catalog.drop_damaged(&store).await? } else { Damage::default() };
         let intact = listing.backups.iter().filter(|backup| catalog.backups.contains(backup));
@@ -80,7 +80,8 @@ fn print_windows(intact: &Catalog, stored: &[Window]) {
     }
 }
 
-/// The revisions of a window for which `--to` means a later history, even if that one is damaged.
+/// The revisions of a window that a later history has used again. For these, `--to` selects the
+/// later history, even if it is damaged.
 fn reused_revisions(window: &Window, stored: &[Window]) -> Vec<RangeInclusive<i64>> {
     let later = stored.iter().skip_while(|other| other.tag != window.tag);
     later

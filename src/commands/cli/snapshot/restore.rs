@@ -151,7 +151,8 @@ async fn hung_up() {
     }
 }
 
-/// etcdutl keeps the alarms, and reports a database that cannot be read.
+/// Whether the snapshot has an alarm, which etcdutl would keep. An unreadable database counts as
+/// having none, because etcdutl reports that error itself.
 fn has_alarm(snapshot: &Path) -> bool {
     let mut is_raised = false;
     let note = |_: &[u8], _: &[u8]| {

@@ -130,7 +130,8 @@ impl Save {
             }
             _ => errln!("{notice}"),
         };
-        // The disk may be there for this alone, so only its free space limits the copy.
+        // The disk may be dedicated to this backup, so only its free space limits the backup's
+        // size.
         let state = &State::new(Some(Budget::new(Cap::Bytes(u64::MAX), reserve)));
         let is_standby = &|| false;
         let clock = clock::now;

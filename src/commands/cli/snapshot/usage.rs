@@ -64,7 +64,7 @@ impl ShowUsage {
         Ok(())
     }
 
-    /// The result has no name, so it disappears however this process ends.
+    /// Unpacks into an unnamed file, which disappears however this process ends.
     async fn unpack(
         &self,
         path: &Path,

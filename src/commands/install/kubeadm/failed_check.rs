@@ -78,7 +78,8 @@ mod tests {
 
     use super::*;
 
-    /// Gets the method, and whether the release was requested.
+    /// Chooses the API's response from the request's method, and from whether the release was
+    /// requested.
     type Respond = fn(&Method, bool) -> StatusCode;
 
     /// Cleans up after a check whose pods never go.

@@ -36,7 +36,8 @@ pub(super) enum NodeState {
 impl Goal {
     pub(super) fn is_reached(self, adoption: &AdoptionStatus, status: &EtcdClusterStatus) -> bool {
         match (self, adoption.phase()) {
-            // The message is empty once the pods of the check have left the nodes.
+            // The message is empty once the pods of the check have left the nodes. The reason
+            // cannot tell that, because it is also empty during a step.
             (Self::Check, Some(AdoptionPhase::Checked)) => status.message.is_empty(),
             (Self::Check, Some(AdoptionPhase::Adopting)) => {
                 status.reason.parse::<HoldReason>().is_err()

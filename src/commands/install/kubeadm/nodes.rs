@@ -104,7 +104,7 @@ fn reserve_for(threshold: u64) -> Option<u64> {
 fn threshold(node: &Node, configz: &Value) -> Option<u64> {
     let capacity = node.status.as_ref()?.capacity.as_ref()?.get("ephemeral-storage");
     let percent = |amount: &str| match amount.strip_suffix('%') {
-        // This turns the signal off.
+        // For the kubelet, a threshold of 100% turns the eviction signal off.
         Some("100") => Some(0),
         Some(percent) => u64::try_from(quantity::whole(percent)?).ok(),
         None => {

@@ -27,15 +27,23 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of members without `--size`.
 const DEFAULT_SIZE: i32 = 3;
 
-/// Creates the EtcdCluster, or updates an existing one. Returns the first generation whose status
-/// belongs to this run, and whether an earlier pivot had removed boot etcd.
+/// The result of writing the request.
+pub(super) struct Requested {
+    /// The first generation of the EtcdCluster whose status belongs to this run.
+    pub(super) generation: i64,
+    /// Whether an earlier pivot had removed boot etcd.
+    pub(super) was_pivoted: bool,
+}
+
+/// Creates the EtcdCluster, or updates an existing one.
 pub(super) async fn create_or_update(
     api: &Api<EtcdCluster>,
     args: &PivotArgs,
-) -> Result<(i64, bool), PivotError> {
+) -> Result<Requested, PivotError> {
     let name = &args.name;
     if let Some(found) = api.get_opt(name).await.map_err(api_error)? {
-        return Ok((update(api, args, &found).await?, is_boot_removed(&found)));
+        let generation = update(api, args, &found).await?;
+        return Ok(Requested { generation, was_pivoted: is_boot_removed(&found) });
     }
     if args.abort {
         return Err(PivotError::Refused(format!("there is no EtcdCluster {name} to abort")));
@@ -48,13 +56,14 @@ pub(super) async fn create_or_update(
     if args.keys.lacks_recipient() {
         return Err(PivotError::Usage(NO_RECIPIENT.into()));
     }
-    match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
+    let generation = match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
         // The same command is running on another node.
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            Ok((update(api, args, &api.get(name).await.map_err(api_error)?).await?, false))
+            update(api, args, &api.get(name).await.map_err(api_error)?).await?
         }
-        created => Ok((created.map_err(api_error)?.metadata.generation.unwrap_or(0), false)),
-    }
+        created => created.map_err(api_error)?.metadata.generation.unwrap_or(0),
+    };
+    Ok(Requested { generation, was_pivoted: false })
 }
 
 async fn update(

@@ -28,6 +28,7 @@ use std::time::Duration;
 
 pub use args::PivotArgs;
 use boot_command::Program;
+use cluster::Requested;
 use error::PivotError;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock;
@@ -66,7 +67,7 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
     let servers = args.connect().await?;
     let api: Api<EtcdCluster> = Api::namespaced(servers.client(), &args.namespace);
     let members: Api<EtcdMember> = Api::namespaced(servers.client(), &args.namespace);
-    let (generation, was_pivoted) = cluster::create_or_update(&api, &args).await?;
+    let Requested { generation, was_pivoted } = cluster::create_or_update(&api, &args).await?;
     let reporter = &Reporter::start(&args, &screen, generation);
     let stops_boot = &Cell::new(false);
     let watch = Watch {

@@ -129,7 +129,8 @@ impl View {
         use Membership::{Learner, Prepared, Preparing, Removed, Stopping, Voter};
         for before in self.members.iter().filter(|before| before.state.has_joined()) {
             if !before.state_in(&members).is_some_and(Membership::has_joined) {
-                // Its EtcdMember outlives its entry in etcd's member list.
+                // A removed member still has its EtcdMember for a while, and must not be shown as a
+                // new one.
                 members.retain(|member| member.name != before.name);
                 members.push(Member { state: Removed, is_leader: false, ..before.clone() });
             }

@@ -20,6 +20,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A slower response is not acted on, because a request to stop boot etcd is withdrawn after 10 s.
 const MAX_RESPONSE_TIME: Duration = Duration::from_secs(3);
 
+/// Whether boot etcd will still be running when it is removed.
+#[derive(PartialEq, Eq)]
+enum BootRemoval {
+    /// It runs outside the cluster's nodes, and no command stops it.
+    WhileRunning,
+    /// It is stopped first, stays a member, or has been removed already.
+    Safe,
+}
+
 /// Follows one pivot.
 pub(super) struct Watch<'a> {
     pub(super) api: &'a Api<EtcdCluster>,
@@ -119,9 +128,9 @@ impl Watch<'_> {
         if self.has_checked_boot {
             return None;
         }
-        let is_running = self.is_removed_while_running(cluster).await?;
+        let removal = self.boot_removal(cluster).await?;
         self.has_checked_boot = true;
-        is_running.then(|| {
+        (removal == BootRemoval::WhileRunning).then(|| {
             "Warning: boot etcd does not run on a node of this cluster, so it will be removed \
              while it is running. A write in flight may fail, and you must keep it from \
              restarting. Use --boot-command to avoid both."
@@ -129,9 +138,8 @@ impl Watch<'_> {
         })
     }
 
-    /// Whether boot etcd runs outside the cluster's nodes with no command to stop it. `None` if that
-    /// is not known yet.
-    async fn is_removed_while_running(&self, cluster: &EtcdCluster) -> Option<bool> {
+    /// How boot etcd will be removed, or `None` if that is not known yet.
+    async fn boot_removal(&self, cluster: &EtcdCluster) -> Option<BootRemoval> {
         let hosted = cluster.spec.self_hosted.as_ref()?;
         let status = cluster
             .status
@@ -139,11 +147,12 @@ impl Watch<'_> {
             .filter(|status| status.observed_generation >= self.generation)?;
         let stays = self.args.abort || hosted.skip_boot_member_removal;
         if stays || hosted.stop_boot.is_some() || is_boot_removed(cluster) {
-            return Some(false);
+            return Some(BootRemoval::Safe);
         }
         // The controller creates boot etcd's EtcdMember, if any, in the reconcile that records its
         // member ID.
         status.pivot.as_ref()?.boot_member_id.as_ref()?;
-        Some(self.members.get_opt(&boot_name(&self.args.name)).await.ok()?.is_none())
+        let member = self.members.get_opt(&boot_name(&self.args.name)).await.ok()?;
+        Some(if member.is_some() { BootRemoval::Safe } else { BootRemoval::WhileRunning })
     }
 }

@@ -1,5 +1,6 @@
 //! `recover from-snapshot`: a rebuild whose only source is the backup that the administrator names.
-//! That is consent to its age, and to its history.
+//! Naming it counts as consent to lose newer writes, and to use it even if it is of another
+//! history.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -20,7 +20,7 @@ use super::outcome::{ApiServerState, Ending, Outcome};
 use crate::collect::collect;
 use crate::control_plane::ControlPlane;
 use crate::error::RecoverError;
-use crate::follow::{START_OTHER_NODES, follow, is_recorded};
+use crate::follow::{LineageState, START_OTHER_NODES, follow};
 use crate::mode;
 use crate::preconditions::{check_others_stopped, check_recovered_once, other_endpoints};
 use crate::procedure::{Proposal, Rebuild, RebuildFlags};
@@ -104,7 +104,7 @@ fn unfinished_recovery(paths: &Paths, report: &Report) -> Option<Recovery> {
     if !state.has_consumed(&recovery.id) {
         return Some(recovery);
     }
-    let has_succeeded = is_recorded(&state, recovery.lineage).is_some();
+    let has_succeeded = LineageState::of(&state, recovery.lineage) != LineageState::NotStartedHere;
     // The keeper may have finished while the node was being inspected.
     let is_report_older = report.known_lineage < recovery.lineage || report.is_retired;
     let can_serve = report.quorum.is_some() || is_only_member(report) && report.own().is_some();
@@ -252,7 +252,7 @@ impl Run<'_> {
         let endpoints =
             request::former_endpoints(self.paths).unwrap_or_else(|| self.report.endpoints.clone());
         check_recovered_once(self.paths, &Report { endpoints, ..self.report.clone() }).await?;
-        // The administrator may have restarted it by hand, long ago.
+        // If etcd was serving already, the administrator may have restarted the API server by hand.
         let must_ask = was_serving && self.control_plane.is_some() && !self.flags.yes;
         let api_server = if !must_ask || confirm("Restart the API server on this node?") {
             self.restart_api_server().await?

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::certificates;
 use crate::error::RecoverError;
-use crate::follow::{describe, follow, is_recorded, print_next_steps, wait_until_serving};
+use crate::follow::{LineageState, describe, follow, print_next_steps, wait_until_serving};
 use crate::request;
 use crate::target::{Target, keeper_state};
 
@@ -39,7 +39,7 @@ impl Resume {
             return Ok(());
         }
         match &state.recovery {
-            Some(last) if is_recorded(&state, last.lineage) == Some(false) => {
+            Some(last) if LineageState::of(&state, last.lineage) == LineageState::Unrecorded => {
                 wait_until_serving(&paths, last.lineage, Console::Stdout).await?;
                 request::forget(&paths);
                 print_next_steps();
@@ -85,7 +85,9 @@ fn print_recovery(state: &State) {
         return;
     };
     outln!("{}", describe(recovery));
-    if recovery.step == RecoveryStep::Done && is_recorded(state, recovery.lineage) == Some(false) {
+    if recovery.step == RecoveryStep::Done
+        && LineageState::of(state, recovery.lineage) == LineageState::Unrecorded
+    {
         outln!(
             "etcd is not serving the recovered data yet; do not start any other node until it is"
         );

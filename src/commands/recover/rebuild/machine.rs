@@ -134,7 +134,7 @@ impl Machine {
 impl Drop for Machine {
     fn drop(&mut self) {
         let _ = fs::remove_dir_all(self.work_dir());
-        // This fails, as it should, once there is a journal.
+        // Only an empty directory is removed, so a journal stays for the next run.
         let _ = fs::remove_dir(self.path(OWN_DIR));
     }
 }

@@ -28,13 +28,13 @@ pub(super) struct Backup {
 pub(super) struct Unpacked {
     pub(super) revision: i64,
     pub(super) time: Option<Timestamp>,
-    /// What selects it in a directory.
+    /// The value of `--to` that selects this state in a directory.
     pub(super) moment: Option<Moment>,
 }
 
 impl Backup {
-    /// The state in a file. Of a directory it is the newest state, and the newest of the member's
-    /// cluster if that is another.
+    /// Lists the states to try. A file has one. A directory yields its newest state, and also the
+    /// newest state of the member's cluster if the two differ.
     pub(super) async fn list(
         path: &Path,
         cluster_id: Option<&str>,
@@ -55,7 +55,7 @@ impl Backup {
         if backups.is_empty() { Err(RecoverError::EmptyBackup) } else { Ok(backups) }
     }
 
-    /// The end of the window before its own, in the same history.
+    /// The last state of the previous window in the same history.
     pub(super) async fn previous(&self) -> Option<Self> {
         let own = self.end.as_ref()?;
         let store = Store::directory(&self.path).ok()?;

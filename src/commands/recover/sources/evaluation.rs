@@ -121,9 +121,11 @@ impl Run<'_> {
         Ok(None)
     }
 
-    /// Adds what a backup has had after its last intact revision, so that giving it up needs consent.
+    /// Adds the unreadable end of a backup as a source of its own, so that giving up its writes
+    /// needs consent. `revision` is the backup's last intact one.
     fn add_lost_parts(&mut self, backup: &Backup, history: History, revision: i64) {
-        // The member has nothing beyond a history that the directory shows to have a successor.
+        // If no source goes beyond an abandoned history, the newest writes were in the later
+        // history that cannot be restored.
         let is_last = self.sources.all.iter().all(|other| other.source.revision <= revision);
         if history == History::Current
             && is_last
@@ -143,8 +145,8 @@ impl Run<'_> {
         }
     }
 
-    /// A backup with this revision is ahead of the member. Whatever the log counts beyond it, a
-    /// deposed leader has only proposed.
+    /// Ranks the member's sources below a backup at `revision` that is ahead of the member. Any
+    /// later entries in the member's log are uncommitted proposals of a deposed leader.
     fn rank_log_below(&mut self, revision: i64) {
         for Evaluated { source, .. } in &mut self.sources.all {
             if source.kind != Kind::Backup {

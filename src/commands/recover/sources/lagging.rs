@@ -100,7 +100,8 @@ impl Comparison<'_> {
         has_log && !self.salvage(&log_alone, moment).as_ref().is_some_and(is_continued)
     }
 
-    /// The end has every write of the member only if the member's own end is certain.
+    /// The report for the backup's end. It has a doubt unless the member's files show their last
+    /// write, because only then is the backup known to have all of the member's writes.
     fn report_of_end(&self, joined: Report, revision: i64) -> Option<Report> {
         let why = "the member's files do not show which write was its last".to_owned();
         Some(Report {
@@ -115,7 +116,7 @@ impl Comparison<'_> {
         })
     }
 
-    /// Only the report is kept.
+    /// Salvages the files with a backup, for the report alone. The snapshot is discarded.
     fn salvage(&self, files: &Input, backup: &Path) -> Option<Report> {
         let out = self.work_dir.join("salvage.db");
         let report = salvage(files, Some(backup), &out).ok();

@@ -99,7 +99,7 @@ pub struct Evaluated {
     pub relation: Option<BackupUse>,
     /// Its plain snapshot, if it is the best source and not a member's data as it is.
     pub snapshot: Option<PathBuf>,
-    /// For a backup alone, what selects it in its directory.
+    /// For a backup alone, the value of `--to` that selects it in its directory.
     pub(crate) moment: Option<Moment>,
     /// With [`History::Successor`], the record of the recovery that has superseded the member.
     pub(crate) successor: Option<Record>,

@@ -59,7 +59,8 @@ async fn await_endpoint(kubeadm: Kubeadm<'_>, session: &Session<'_>) -> Result<(
     session.until(&format!("the endpoint {}", node.endpoint.url), leads_here).await
 }
 
-/// Only the new etcd has such high revisions.
+/// Checks that the API server at this address uses the new etcd. The rebuild has raised the
+/// revision, so an old machine responds with a lower one.
 async fn serves_new_data(client: &Client, node: &NewNode, advice: &str) -> Result<(), Pending> {
     let nodes = Api::<Node>::all(client.clone());
     let why = match nodes.list_metadata(&ListParams::default().limit(1)).await {

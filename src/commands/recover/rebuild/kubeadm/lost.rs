@@ -71,7 +71,7 @@ impl Lost {
     }
 
     fn add_nodes(&mut self, objects: &Objects<'_>) -> Result<()> {
-        // Nodes are stored under the name that they had before Kubernetes 1.0.
+        // Nodes are stored under `minions`, their name before Kubernetes 1.0.
         for (key, node) in objects.list("minions/")? {
             let name = node.text(stored::NAME);
             if node.entry(stored::LABELS, CONTROL_PLANE_LABEL).is_none() {

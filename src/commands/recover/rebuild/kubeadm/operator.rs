@@ -41,7 +41,7 @@ pub(super) async fn reset(session: &Session<'_>) -> Result<()> {
 /// Waits until the operator runs etcd and records it.
 pub(super) async fn start(session: &Session<'_>) -> Result<()> {
     let cluster = &session.node.cluster;
-    // The flag may have been added after a run in which the image was missing.
+    // `--image` may have been added after a run in which the image was missing.
     set_image(session).await?;
     let running = until_running(&session.client, &cluster.namespace, session.args.timeout()).await;
     running.map_err(|why| {
