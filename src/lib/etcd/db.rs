@@ -10,7 +10,7 @@
 //!
 //! | Reader | Purpose | Fails on |
 //! |---|---|---|
-//! | This file | Single facts, such as the members | An unreadable element before the answer |
+//! | `search` | Single facts, such as the members | An unreadable element before the answer |
 //! | `ordered` | Copies of whole buckets | Also names that are out of order |
 //! | `scan` | All revisions, while etcd writes | Also names that are not revisions |
 //! | `verify` | Whether etcd can use the file | Any inconsistency |
@@ -23,6 +23,9 @@ mod ordered;
 pub mod page;
 mod scan;
 mod schema;
+mod search;
+#[cfg(test)]
+mod tests;
 mod tree;
 mod verify;
 mod write;
@@ -36,8 +39,7 @@ use std::path::Path;
 use etcd_operator_types::MinorVersion;
 
 use self::format::{KEY_BUCKET, REVISION_LEN, bytes_at};
-use self::key_value::bytes_of;
-pub use self::key_value::{Field, KeyValue, field};
+pub use self::key_value::{Field, KeyValue, bytes_of, field};
 use self::meta::Meta;
 pub(crate) use self::scan::Record;
 pub use self::schema::is_valid_entry;

@@ -19,6 +19,12 @@ pub(super) const MAGIC: u32 = 0xed0c_daed;
 pub(super) const VERSION: u32 = 2;
 pub(super) const BRANCH: u16 = 1;
 pub(super) const LEAF: u16 = 2;
+/// The type of a meta page.
+pub(super) const META: u16 = 4;
+/// The type of the page that lists the free pages.
+pub(super) const FREE_LIST: u16 = 16;
+/// What a meta page names instead of that page if no list is stored, which is etcd's default.
+pub(super) const NO_FREE_LIST: u64 = u64::MAX;
 /// The flag of a leaf's element that is a bucket.
 pub(super) const BUCKET: u32 = 1;
 /// The size of a page header. Each element after it has 16 bytes too.

@@ -72,7 +72,8 @@ impl KeyValue {
 
 /// The key or the value of a record, even if the bytes after that field are damaged. A field that
 /// is missing is empty.
-pub(super) fn bytes_of(record: &[u8], wanted: Field) -> &[u8] {
+#[must_use]
+pub fn bytes_of(record: &[u8], wanted: Field) -> &[u8] {
     field(record, wanted as u32).first().copied().unwrap_or_default()
 }
 

@@ -1,6 +1,6 @@
 //! Reads the buckets of a database in order, for copying them. Nothing may write to it meanwhile.
 
-use super::tree::{Order, damage_in};
+use super::tree::{Node, Order};
 use super::{Db, DbError};
 
 impl Db {
@@ -10,7 +10,7 @@ impl Db {
     /// When a page is damaged.
     pub fn buckets(&self) -> Result<Vec<Vec<u8>>, DbError> {
         let mut names = Vec::new();
-        self.walk::<()>(&self.page(self.meta.root)?, Order::Ascending, |name, _| {
+        self.search_tree::<()>(&self.page(self.meta.root)?, Order::Ascending, |name, _| {
             names.push(name.to_owned());
             None
         })?;
@@ -29,9 +29,9 @@ impl Db {
         let Some(root) = self.bucket(bucket)? else { return Ok(()) };
         let mut previous = Vec::new();
         // The order also ends a cycle among damaged pages.
-        let failure = self.walk(&root, Order::Ascending, |name, value| {
+        let failure = self.search_tree(&root, Order::Ascending, |name, value| {
             if *name <= *previous {
-                return Some(E::from(damage_in(&root)));
+                return Some(E::from(Node::root(&root).damaged()));
             }
             name.clone_into(&mut previous);
             visit(name, value).err()

@@ -3,7 +3,8 @@
 use std::fs::File;
 
 use super::format::{
-    BRANCH, BUCKET, HEADER, LEAF, branch_element, leaf_element, u16_at, u32_at, u64_at,
+    BRANCH, BUCKET, FREE_LIST, HEADER, LEAF, META, branch_element, leaf_element, u16_at, u32_at,
+    u64_at,
 };
 
 /// A page with its overflow, or the start of one.
@@ -27,7 +28,7 @@ pub struct Element<'a> {
 pub enum Bucket<'a> {
     /// The ID of its top page.
     Tree(u64),
-    /// Its only page, with the offset of that in the value.
+    /// Its only page, and that page's offset in the value.
     Inline(Page<'a>, usize),
 }
 
@@ -41,8 +42,8 @@ impl<'a> Page<'a> {
     /// Whether it starts with the header of a page with this ID.
     #[must_use]
     pub fn has_id(self, id: u64) -> bool {
-        // The others are a meta page and a free list.
-        u64_at(self.0, 0) == Some(id) && matches!(u16_at(self.0, 8), Some(BRANCH | LEAF | 4 | 16))
+        u64_at(self.0, 0) == Some(id)
+            && matches!(u16_at(self.0, 8), Some(BRANCH | LEAF | META | FREE_LIST))
     }
 
     /// The number of pages that it takes with its overflow.
@@ -90,7 +91,11 @@ impl<'a> Page<'a> {
         (0..count).map(|number| HEADER + number * 16)
     }
 
-    /// Whether it is a leaf. That of an empty bucket has no element.
+    pub(super) fn is_branch(self) -> bool {
+        u16_at(self.0, 8) == Some(BRANCH)
+    }
+
+    /// Whether the page is a leaf. The leaf of an empty bucket has no element.
     #[must_use]
     pub fn is_leaf(self) -> bool {
         u16_at(self.0, 8) == Some(LEAF)
@@ -98,7 +103,7 @@ impl<'a> Page<'a> {
 }
 
 impl<'a> Element<'a> {
-    /// The bucket that it is.
+    /// Decodes the value as a bucket. Returns `None` for a plain record or a truncated value.
     #[must_use]
     pub fn bucket(self) -> Option<Bucket<'a>> {
         Some(match u64_at(self.value, 0).filter(|_| self.is_bucket)? {

@@ -7,12 +7,12 @@
 use std::ops::ControlFlow;
 
 use super::format::{
-    BRANCH, BUCKET, HEADER, KEY_BUCKET, LEAF, MAX_DEPTH, REVISION_LEN, branch_element, bytes_at,
-    leaf_element, u16_at, u32_at, u64_at,
+    BUCKET, KEY_BUCKET, MAX_DEPTH, NO_FREE_LIST, REVISION_LEN, branch_element, bytes_at, u32_at,
+    u64_at,
 };
 use super::key_value::{Field, bytes_of};
 use super::page::Page;
-use super::tree::{Entry, Order, entries};
+use super::tree::{Choice, Node, Order, Visitor};
 use super::{Db, DbError};
 
 /// The most bytes of one run, which take about a millisecond if they are cached.
@@ -54,6 +54,75 @@ impl Run {
     fn has_read(&self, name: &[u8]) -> bool {
         self.oldest.as_deref().is_some_and(|oldest| name >= oldest)
     }
+
+    /// Fails if the run has visited more pages, or deeper ones, than an intact tree has.
+    fn count_visit(&mut self, node: Node<'_>) -> Result<(), DbError> {
+        if self.visits == 0 || node.depth == MAX_DEPTH {
+            return Err(node.damaged());
+        }
+        self.visits -= 1;
+        Ok(())
+    }
+
+    fn count_in_use(&mut self, node: Node<'_>) {
+        // An inline bucket has the ID 0, and is a part of its parent's page.
+        if node.id() != 0 {
+            self.in_use += node.bytes.len() as u64;
+        }
+    }
+}
+
+/// A run has read its share of bytes, and older records are left for the next run.
+struct BudgetSpent;
+
+/// Collects the records that are older than the run's oldest.
+impl Visitor for Run {
+    type Stop = BudgetSpent;
+
+    fn order(&self) -> Order {
+        Order::Descending
+    }
+
+    fn enter_branch(&mut self, branch: Node<'_>) -> Result<(), DbError> {
+        self.count_visit(branch)
+    }
+
+    fn choose_child(&self, first_name: Option<&[u8]>) -> Choice<BudgetSpent> {
+        match first_name {
+            None => Choice::RejectBranch,
+            Some(name) if self.has_read(name) => Choice::Skip,
+            Some(_) if self.budget == 0 => Choice::Stop(BudgetSpent),
+            Some(_) => Choice::Read,
+        }
+    }
+
+    fn leave_branch(&mut self, branch: Node<'_>) {
+        self.count_in_use(branch);
+    }
+
+    fn leaf(&mut self, leaf: Node<'_>) -> Result<Option<BudgetSpent>, DbError> {
+        self.count_visit(leaf)?;
+        let records_before = self.records.len();
+        let mut newer_name: Option<&[u8]> = None;
+        for offset in leaf.offsets(self.order())? {
+            let (name, value) = leaf.record_at(offset)?;
+            // A name out of order would make the older records seem to have been read.
+            let is_in_order = newer_name.is_none_or(|newer| name < newer);
+            if !is_in_order || name.get(8) != Some(&b'_') {
+                return Err(leaf.damaged());
+            }
+            newer_name = Some(name);
+            if !self.has_read(name) {
+                self.records.push(record(name, value).ok_or_else(|| leaf.damaged())?);
+                self.oldest = Some(name.to_owned());
+            }
+        }
+        if self.records.len() > records_before {
+            self.budget = self.budget.saturating_sub(leaf.bytes.len());
+        }
+        self.count_in_use(leaf);
+        Ok(None)
+    }
 }
 
 impl Db {
@@ -72,7 +141,7 @@ impl Db {
                 let mut run =
                     Run { records: Vec::new(), oldest: oldest.clone(), in_use: 0, budget, visits };
                 let is_complete = match db.revisions()? {
-                    Some(root) => db.read_run(&root, MAX_DEPTH, &mut run)?,
+                    Some(root) => db.walk(Node::root(&root), &mut run)?.is_none(),
                     None => true,
                 };
                 Ok((run, is_complete))
@@ -92,7 +161,7 @@ impl Db {
         Ok(name.and_then(|name| bytes_at(&name, 0)).map_or(0, i64::from_be_bytes))
     }
 
-    /// `read` gets the number of attempts that have failed.
+    /// Repeats `read` until no commit interrupts it. `read` gets the number of failed attempts.
     pub(super) fn retry<T>(
         &mut self,
         read: impl Fn(&Self, u32) -> Result<T, DbError>,
@@ -102,75 +171,47 @@ impl Db {
             .unwrap_or(Err(DbError::Busy))
     }
 
-    /// Adds the records under a page that are older than the run's oldest. Returns whether it got
-    /// to the page's first one.
-    fn read_run(&self, page: &[u8], depth: u32, run: &mut Run) -> Result<bool, DbError> {
-        let id = u64_at(page, 0).unwrap_or_default();
-        let damaged = || DbError::Damaged(id);
-        run.visits = run.visits.checked_sub(1).filter(|_| depth > 0).ok_or_else(damaged)?;
-        let records_before = run.records.len();
-        let mut newer_name: Option<&[u8]> = None;
-        for entry in entries(page, Order::Descending)? {
-            match entry {
-                Entry::Child { id: child, first_name } => {
-                    if run.has_read(first_name.ok_or_else(damaged)?) {
-                        continue;
-                    }
-                    if run.budget == 0 || !self.read_run(&self.page(child)?, depth - 1, run)? {
-                        return Ok(false);
-                    }
-                }
-                Entry::Record { name, value } => {
-                    // A name out of order would make the older records seem to have been read.
-                    let is_in_order = newer_name.is_none_or(|newer| name < newer);
-                    if !is_in_order || name.get(8) != Some(&b'_') {
-                        return Err(damaged());
-                    }
-                    newer_name = Some(name);
-                    if !run.has_read(name) {
-                        run.records.push(record(name, value).ok_or_else(damaged)?);
-                        run.oldest = Some(name.to_owned());
-                    }
-                }
-                Entry::Damaged => return Err(damaged()),
-            }
-        }
-        if Page(page).is_leaf() && run.records.len() > records_before {
-            run.budget = run.budget.saturating_sub(page.len());
-        }
-        // An inline bucket has the ID 0, and is a part of its parent's page.
-        run.in_use += if id == 0 { 0 } else { page.len() as u64 };
-        Ok(true)
-    }
-
-    /// The size of the pages in use that hold no revisions. Of a leaf, only buckets are decoded.
+    /// The size of the pages in use that hold no revisions.
+    ///
+    /// This is no [`Visitor`]: it follows leaves into the trees of their buckets, in any order and
+    /// to any depth. The size of the file ends a cycle.
     fn other_pages(&self) -> Result<u64, DbError> {
         let mut pending = vec![self.meta.root];
         let mut bytes = 2 * self.meta.page_size;
         // etcd usually stores no free list, and rebuilds it at each start.
-        if self.meta.free_list != u64::MAX {
+        if self.meta.free_list != NO_FREE_LIST {
             bytes += self.page(self.meta.free_list)?.len() as u64;
         }
         while let Some(id) = pending.pop() {
             let page = self.page(id)?;
-            let damaged = || DbError::Damaged(id);
             bytes += page.len() as u64;
-            let (flags, count) = u16_at(&page, 8).zip(u16_at(&page, 10)).ok_or_else(damaged)?;
-            if bytes / self.meta.page_size > self.meta.end || flags != BRANCH && flags != LEAF {
-                return Err(damaged());
+            if bytes / self.meta.page_size > self.meta.end {
+                return Err(DbError::Damaged(id));
             }
-            for element in (0..usize::from(count)).map(|n| HEADER + n * 16) {
-                if flags == BRANCH {
-                    pending.push(branch_element(&page, element).ok_or_else(damaged)?.1);
-                } else if u32_at(&page, element) == Some(BUCKET) {
-                    let (name, bucket) = leaf_element(&page, element).ok_or_else(damaged)?;
-                    let root = u64_at(bucket, 0).ok_or_else(damaged)?;
-                    pending.extend((root != 0 && name != KEY_BUCKET).then_some(root));
-                }
-            }
+            add_linked_pages(Node::root(&page), &mut pending)?;
         }
         Ok(bytes)
     }
+}
+
+/// Adds the children of a branch, or the roots of a leaf's buckets other than `key`. Plain records
+/// are not decoded, so their damage does not fail a scan.
+fn add_linked_pages(node: Node<'_>, pending: &mut Vec<u64>) -> Result<(), DbError> {
+    let page = Page(node.bytes);
+    if !page.is_branch() && !page.is_leaf() {
+        return Err(node.damaged());
+    }
+    for offset in node.offsets(Order::Ascending)? {
+        if page.is_branch() {
+            let (_, child) = branch_element(node.bytes, offset).ok_or_else(|| node.damaged())?;
+            pending.push(child);
+        } else if u32_at(node.bytes, offset) == Some(BUCKET) {
+            let (name, bucket) = node.record_at(offset)?;
+            let root = u64_at(bucket, 0).ok_or_else(|| node.damaged())?;
+            pending.extend((root != 0 && name != KEY_BUCKET).then_some(root));
+        }
+    }
+    Ok(())
 }
 
 fn record(name: &[u8], value: &[u8]) -> Option<Record> {

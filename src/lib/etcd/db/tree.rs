@@ -1,109 +1,143 @@
-//! Reads pages, and walks the tree of a bucket from its root page to its records.
+//! Reads pages, and walks the tree of a bucket depth first, from its root page to its leaves.
 //!
-//! A walk decodes one element at a time, and fails only when it reaches a damaged one. So a search
-//! can succeed in a file that is damaged elsewhere.
+//! The walk follows the branches and limits the depth. A [`Visitor`] decides which children are
+//! read, what happens to a leaf, and what else counts as damage. For a root with two leaves, the
+//! calls are `enter_branch`, `choose_child`, `leaf`, `choose_child`, `leaf` and `leave_branch`.
+//!
+//! Only the pages on the path from the root are in memory. Elements are decoded one at a time, so a
+//! walk that stops early can succeed in a file that is damaged elsewhere.
 
 use std::io;
 use std::os::unix::fs::FileExt as _;
 
 use super::format::{
-    BRANCH, HEADER, KEY_BUCKET, LEAF, MAX_DEPTH, branch_element, leaf_element, u16_at, u32_at,
-    u64_at,
+    BRANCH, HEADER, LEAF, MAX_DEPTH, branch_element, leaf_element, u16_at, u32_at, u64_at,
 };
+use super::page::Page;
 use super::{Db, DbError};
 
 /// The order of the names in a walk.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Order {
-    /// For copies. An unreadable name in a branch counts as damage.
     Ascending,
-    /// For searches, which want the newest revision first. The names in a branch are ignored.
+    /// The newest revision comes first.
     Descending,
 }
 
-/// What an element of a page holds.
-pub(super) enum Entry<'a> {
-    /// A page below a branch, with the first name under that page if the name is readable.
-    Child { id: u64, first_name: Option<&'a [u8]> },
-    /// A record of a leaf.
-    Record { name: &'a [u8], value: &'a [u8] },
-    /// The element reaches beyond its page, or the page is neither a branch nor a leaf.
-    Damaged,
+/// What a reader does with the pages of a tree. An error ends the walk.
+pub(super) trait Visitor {
+    /// The result with which the visitor stops a walk early.
+    type Stop;
+
+    /// The order in which the children of a branch are visited.
+    fn order(&self) -> Order;
+
+    /// Sees a branch before its children.
+    fn enter_branch(&mut self, _branch: Node<'_>) -> Result<(), DbError> {
+        Ok(())
+    }
+
+    /// Decides on a child before its page is read. `first_name` is the first name under the child,
+    /// or `None` if the branch's copy of that name is unreadable.
+    fn choose_child(&self, _first_name: Option<&[u8]>) -> Choice<Self::Stop> {
+        Choice::Read
+    }
+
+    /// Sees a branch after its last child, unless the walk has stopped.
+    fn leave_branch(&mut self, _branch: Node<'_>) {}
+
+    /// Sees a page that is not a branch. In a damaged file, the page may not be a leaf either.
+    fn leaf(&mut self, leaf: Node<'_>) -> Result<Option<Self::Stop>, DbError>;
 }
 
-/// Gets the name and the value of a record, and ends the walk by returning a result.
-type Visit<'a, T> = dyn FnMut(&[u8], &[u8]) -> Option<T> + 'a;
+/// What a walk does with a child of a branch.
+pub(super) enum Choice<T> {
+    Read,
+    Skip,
+    Stop(T),
+    /// The walk fails, and names the branch as damaged.
+    RejectBranch,
+}
+
+/// A page, and its place in the tree.
+#[derive(Clone, Copy)]
+pub(super) struct Node<'a> {
+    pub(super) bytes: &'a [u8],
+    /// The name with which the page starts according to its parent. A root has none.
+    pub(super) first_name: Option<&'a [u8]>,
+    /// The number of pages above this one.
+    pub(super) depth: u32,
+}
+
+impl<'a> Node<'a> {
+    pub(super) fn root(bytes: &'a [u8]) -> Self {
+        Self { bytes, first_name: None, depth: 0 }
+    }
+
+    /// The ID in the page's header. The page of an inline bucket has the ID 0.
+    pub(super) fn id(self) -> u64 {
+        u64_at(self.bytes, 0).unwrap_or_default()
+    }
+
+    /// The error that names this page.
+    pub(super) fn damaged(self) -> DbError {
+        DbError::Damaged(self.id())
+    }
+
+    /// The offsets of the page's elements.
+    pub(super) fn offsets(self, order: Order) -> Result<impl Iterator<Item = usize>, DbError> {
+        let count = usize::from(u16_at(self.bytes, 10).ok_or_else(|| self.damaged())?);
+        Ok((0..count).map(move |step| {
+            let index = match order {
+                Order::Ascending => step,
+                Order::Descending => count - 1 - step,
+            };
+            HEADER + index * 16
+        }))
+    }
+
+    /// The name and the value of the record whose element is at this offset. Fails if the page is
+    /// not a leaf, or the record reaches beyond the page.
+    pub(super) fn record_at(self, offset: usize) -> Result<(&'a [u8], &'a [u8]), DbError> {
+        if !Page(self.bytes).is_leaf() {
+            return Err(self.damaged());
+        }
+        leaf_element(self.bytes, offset).ok_or_else(|| self.damaged())
+    }
+}
 
 impl Db {
-    /// Visits the records under a page until `visit` returns a result.
-    pub(super) fn walk<T>(
+    /// Visits a page and the pages under it. Returns `None` if the visitor has not stopped the walk.
+    pub(super) fn walk<V: Visitor>(
         &self,
-        root: &[u8],
-        order: Order,
-        mut visit: impl FnMut(&[u8], &[u8]) -> Option<T>,
-    ) -> Result<Option<T>, DbError> {
-        self.walk_page(root, order, MAX_DEPTH, &mut visit)
-    }
-
-    fn walk_page<T>(
-        &self,
-        page: &[u8],
-        order: Order,
-        depth_left: u32,
-        visit: &mut Visit<'_, T>,
-    ) -> Result<Option<T>, DbError> {
-        for entry in entries(page, order)? {
-            let found = match entry {
-                Entry::Record { name, value } => visit(name, value),
-                Entry::Child { id, first_name } => {
-                    let lacks_name = order == Order::Ascending && first_name.is_none();
-                    if depth_left == 0 || lacks_name {
-                        return Err(damage_in(page));
-                    }
-                    self.walk_page(&self.page(id)?, order, depth_left - 1, visit)?
-                }
-                Entry::Damaged => return Err(damage_in(page)),
-            };
-            if found.is_some() {
-                return Ok(found);
+        node: Node<'_>,
+        visitor: &mut V,
+    ) -> Result<Option<V::Stop>, DbError> {
+        if !Page(node.bytes).is_branch() {
+            return visitor.leaf(node);
+        }
+        visitor.enter_branch(node)?;
+        for offset in node.offsets(visitor.order())? {
+            let child_id = u64_at(node.bytes, offset + 8).ok_or_else(|| node.damaged())?;
+            let first_name = branch_element(node.bytes, offset).map(|(name, _)| name);
+            match visitor.choose_child(first_name) {
+                Choice::Read => {}
+                Choice::Skip => continue,
+                Choice::Stop(result) => return Ok(Some(result)),
+                Choice::RejectBranch => return Err(node.damaged()),
+            }
+            // A damaged tree can have a cycle.
+            if node.depth == MAX_DEPTH {
+                return Err(node.damaged());
+            }
+            let bytes = self.page(child_id)?;
+            let child = Node { bytes: &bytes, first_name, depth: node.depth + 1 };
+            if let Some(result) = self.walk(child, visitor)? {
+                return Ok(Some(result));
             }
         }
+        visitor.leave_branch(node);
         Ok(None)
-    }
-
-    /// Visits the records of a bucket from the last to the first, until `visit` returns a result.
-    /// A missing bucket counts as empty.
-    pub(super) fn search<T>(
-        &self,
-        bucket: &[u8],
-        visit: impl FnMut(&[u8], &[u8]) -> Option<T>,
-    ) -> Result<Option<T>, DbError> {
-        let Some(root) = self.bucket(bucket)? else { return Ok(None) };
-        self.walk(&root, Order::Descending, visit)
-    }
-
-    /// The value of a key in a bucket.
-    pub(super) fn value(&self, bucket: &[u8], wanted: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        self.search(bucket, |name, value| (name == wanted).then(|| value.to_owned()))
-    }
-
-    /// The root page of the revisions, if their bucket exists.
-    pub(super) fn revisions(&self) -> Result<Option<Vec<u8>>, DbError> {
-        self.bucket(KEY_BUCKET)
-    }
-
-    /// The root page of a bucket, if the bucket exists.
-    pub(super) fn bucket(&self, wanted: &[u8]) -> Result<Option<Vec<u8>>, DbError> {
-        let buckets = self.page(self.meta.root)?;
-        let found = self.walk(&buckets, Order::Descending, |name, value| {
-            (name == wanted).then(|| value.to_owned())
-        })?;
-        let Some(bucket) = found else { return Ok(None) };
-        match u64_at(&bucket, 0).ok_or(DbError::Damaged(self.meta.root))? {
-            // A small bucket is stored inline in its parent, after its header.
-            0 => Ok(Some(bucket.get(HEADER..).unwrap_or_default().to_owned())),
-            root => self.page(root).map(Some),
-        }
     }
 
     /// Reads a page together with its overflow pages.
@@ -141,35 +175,4 @@ impl Db {
         self.file.read_exact_at(&mut last, at + offset)?;
         Ok(offset + fields.iter().filter_map(|at| u32_at(&last, *at)).map(u64::from).sum::<u64>())
     }
-}
-
-/// Decodes the elements of a page, each only when it is reached.
-pub(super) fn entries(
-    page: &[u8],
-    order: Order,
-) -> Result<impl Iterator<Item = Entry<'_>>, DbError> {
-    let count = usize::from(u16_at(page, 10).ok_or_else(|| damage_in(page))?);
-    Ok((0..count).map(move |step| {
-        let index = match order {
-            Order::Ascending => step,
-            Order::Descending => count - 1 - step,
-        };
-        entry_at(page, HEADER + index * 16).unwrap_or(Entry::Damaged)
-    }))
-}
-
-fn entry_at(page: &[u8], element: usize) -> Option<Entry<'_>> {
-    match u16_at(page, 8)? {
-        BRANCH => Some(Entry::Child {
-            id: u64_at(page, element + 8)?,
-            first_name: branch_element(page, element).map(|(name, _)| name),
-        }),
-        LEAF => leaf_element(page, element).map(|(name, value)| Entry::Record { name, value }),
-        _ => None,
-    }
-}
-
-/// The error that names this page.
-pub(super) fn damage_in(page: &[u8]) -> DbError {
-    DbError::Damaged(u64_at(page, 0).unwrap_or_default())
 }

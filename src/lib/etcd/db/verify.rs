@@ -6,24 +6,22 @@
 //! one.
 
 use std::collections::HashSet;
+use std::convert::Infallible;
 use std::ops::ControlFlow;
 
-use super::format::{HEADER, MAX_DEPTH, bytes_at, u16_at, u64_at};
+use super::format::{FREE_LIST, HEADER, NO_FREE_LIST, bytes_at, u16_at, u64_at};
 use super::page::{Bucket, Element, Page};
 use super::schema::is_valid_entry;
+use super::tree::{Node, Order, Visitor};
 use super::{Db, DbError};
 
-/// The type of the page that lists the free pages.
-const FREE_LIST: u16 = 16;
-/// What a meta page names instead of that page if no list is stored, which is etcd's default.
-const NO_FREE_LIST: u64 = u64::MAX;
 const META_PAGES: [u64; 2] = [0, 1];
 
 /// Returns whether an element is valid.
 type Visit<'a> = dyn FnMut(Element<'_>) -> bool + 'a;
 
-/// A walk through one bucket.
-struct Walk<'a> {
+/// The check of one bucket's tree.
+struct TreeCheck<'a> {
     /// The pages of all buckets so far, with their overflow.
     in_use: &'a mut HashSet<u64>,
     previous_name: Vec<u8>,
@@ -51,7 +49,7 @@ impl Db {
             buckets.push((element.name.to_owned(), element.value.to_owned()));
             element.is_bucket
         };
-        self.verify_page(self.meta.root, None, MAX_DEPTH, &mut Walk::new(&mut in_use, collect))?;
+        self.verify_tree(self.meta.root, &mut TreeCheck::new(&mut in_use, collect))?;
         for (name, value) in &buckets {
             self.verify_bucket(Element { name, value, offset: 0, is_bucket: true }, &mut in_use)?;
         }
@@ -99,40 +97,20 @@ impl Db {
         let is_valid = &mut |entry: Element<'_>| {
             !entry.is_bucket && is_valid_entry(bucket.name, entry.name, entry.value)
         };
-        let walk = &mut Walk::new(in_use, is_valid);
+        let check = &mut TreeCheck::new(in_use, is_valid);
         match bucket.bucket() {
-            Some(Bucket::Tree(top)) => self.verify_page(top, None, MAX_DEPTH, walk),
+            Some(Bucket::Tree(top)) => self.verify_tree(top, check),
             // An inline page has the ID 0. bbolt would free the page that any other ID names.
-            Some(Bucket::Inline(page, _)) if page.has_id(0) && walk.leaf(page, None) => Ok(()),
+            Some(Bucket::Inline(page, _)) if page.has_id(0) && check.accepts_leaf(page, None) => {
+                Ok(())
+            }
             Some(Bucket::Inline(..)) | None => Err(DbError::Damaged(self.meta.root)),
         }
     }
 
-    /// `first` is the name with which its parent says that the page starts.
-    fn verify_page(
-        &self,
-        id: u64,
-        first: Option<&[u8]>,
-        depth: u32,
-        walk: &mut Walk<'_>,
-    ) -> Result<(), DbError> {
-        let bytes = self.page(id)?;
-        let page = Page(&bytes);
-        let children = Vec::from_iter(page.children());
-        let is_used_once = (id..id + page.span()).all(|part| walk.in_use.insert(part));
-        let is_valid = match children.first() {
-            Some((name, _)) => {
-                let starts_right = first.is_none_or(|first| first == *name);
-                depth > 0 && children.len() == page.count() && starts_right
-            }
-            None => walk.leaf(page, first),
-        };
-        if !is_used_once || !is_valid {
-            return Err(DbError::Damaged(id));
-        }
-        for (name, child) in children {
-            self.verify_page(child, Some(name), depth - 1, walk)?;
-        }
+    fn verify_tree(&self, root: u64, check: &mut TreeCheck<'_>) -> Result<(), DbError> {
+        let bytes = self.page(root)?;
+        self.walk(Node::root(&bytes), check)?;
         Ok(())
     }
 
@@ -169,13 +147,20 @@ fn free_pages(page: &[u8]) -> Option<Vec<u64>> {
     (0..count).map(|number| u64_at(page, start + number * 8)).collect()
 }
 
-impl<'a> Walk<'a> {
+impl<'a> TreeCheck<'a> {
     fn new(in_use: &'a mut HashSet<u64>, visit: &'a mut Visit<'a>) -> Self {
         Self { in_use, previous_name: Vec::new(), visit }
     }
 
+    /// Marks a page and its overflow as in use. Fails if one of them already is.
+    fn claim(&mut self, node: Node<'_>) -> Result<(), DbError> {
+        let id = node.id();
+        let is_used_once = (id..id + Page(node.bytes).span()).all(|part| self.in_use.insert(part));
+        if is_used_once { Ok(()) } else { Err(node.damaged()) }
+    }
+
     /// Visits the elements of a leaf. Returns whether all are valid and in order.
-    fn leaf(&mut self, page: Page<'_>, first: Option<&[u8]>) -> bool {
+    fn accepts_leaf(&mut self, page: Page<'_>, first: Option<&[u8]>) -> bool {
         let own_first = page.elements().next().map(|element| element.name);
         let starts_right = first.is_none() || own_first == first;
         let valid = page.elements().take_while(|element| {
@@ -184,5 +169,28 @@ impl<'a> Walk<'a> {
             follows && (self.visit)(*element)
         });
         page.is_leaf() && starts_right && valid.count() == page.count()
+    }
+}
+
+impl Visitor for TreeCheck<'_> {
+    type Stop = Infallible;
+
+    fn order(&self) -> Order {
+        Order::Ascending
+    }
+
+    fn enter_branch(&mut self, branch: Node<'_>) -> Result<(), DbError> {
+        self.claim(branch)?;
+        let page = Page(branch.bytes);
+        let (own_first, _) = page.children().next().ok_or_else(|| branch.damaged())?;
+        let starts_right = branch.first_name.is_none_or(|expected| expected == own_first);
+        let is_whole = page.children().count() == page.count();
+        if starts_right && is_whole { Ok(()) } else { Err(branch.damaged()) }
+    }
+
+    fn leaf(&mut self, leaf: Node<'_>) -> Result<Option<Infallible>, DbError> {
+        self.claim(leaf)?;
+        let is_valid = self.accepts_leaf(Page(leaf.bytes), leaf.first_name);
+        if is_valid { Ok(None) } else { Err(leaf.damaged()) }
     }
 }

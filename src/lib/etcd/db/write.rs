@@ -9,12 +9,11 @@ use std::os::unix::fs::FileExt as _;
 
 use ring::digest::{Context, Digest, SHA256};
 
-use super::format::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, VERSION};
+use super::format::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, META, NO_FREE_LIST, VERSION};
 use super::meta::checksum;
 use crate::snapshot::hex;
 
 const PAGE: usize = 4096;
-const META: u16 = 4;
 const BUFFER: usize = 256 << 10;
 
 /// A snapshot that is being written.
@@ -58,7 +57,7 @@ impl Writer {
         self.add(0, name.to_owned(), value.to_owned())
     }
 
-    /// Makes a bucket of the records since the last one.
+    /// Makes a bucket of the records that were added since the previous bucket.
     pub fn end_bucket(&mut self, name: &[u8]) -> io::Result<()> {
         let root = self.end_tree()?;
         // The second field is the sequence, which etcd does not use.
@@ -77,7 +76,7 @@ impl Writer {
         let file = self.out.into_inner().map_err(io::IntoInnerError::into_error)?;
         for id in 0..2 {
             let words = [MAGIC, VERSION, PAGE as u32, 0].map(u32::to_le_bytes).concat();
-            let fields = [root, 0, u64::MAX, self.end, id].map(u64::to_le_bytes).concat();
+            let fields = [root, 0, NO_FREE_LIST, self.end, id].map(u64::to_le_bytes).concat();
             let meta = [words, fields].concat();
             let page =
                 [&header(id, META, 0, 0)[..], &meta, &checksum(&meta).to_le_bytes()].concat();
@@ -91,7 +90,7 @@ impl Writer {
         let mut file = self.finish_database()?;
         let size = file.stream_position()?;
         // The digest starts with the meta pages, which come last, so it needs a pass of its own.
-        // The disk works meanwhile.
+        // A second thread syncs the file during that pass.
         let digest = std::thread::scope(|scope| {
             let sync = std::thread::Builder::new().spawn_scoped(scope, || file.sync_data())?;
             let digest = digest_of(&file);
@@ -112,12 +111,13 @@ impl Writer {
         let room = used.next_multiple_of(PAGE);
         // A page that would be poorly filled grows instead, or the file could exceed the quota.
         let is_full = used + bytes > room && (room - used) * 8 <= room;
-        // bbolt needs two children in each branch, so two stay for the next.
+        // bbolt needs two children in each branch, so two are held back for the next branch.
         let kept = if height == 0 { 0 } else { 2 };
         let mut full = Vec::new();
         if is_full && level.elements.len() > 2 * kept {
             full.extend(level.elements.drain(..level.elements.len() - kept));
-            level.bytes = level.elements.iter().map(|(a, b)| HEADER + a.len() + b.len()).sum();
+            level.bytes =
+                level.elements.iter().map(|(name, value)| HEADER + name.len() + value.len()).sum();
         }
         level.elements.push((name, value));
         level.bytes += bytes;
