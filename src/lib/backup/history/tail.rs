@@ -4,9 +4,11 @@
 //! A segment's header has the tail that precedes the segment, for readers. An encrypted segment also
 //! has the outline of its own end in the clear, for a restarted recorder, which cannot decrypt it.
 
+use bytes::Bytes;
 use etcd_operator_etcd::client::Event;
+use etcd_operator_etcd::db::{Field, KeyValue};
 use etcd_operator_etcd::overlap::Overlap;
-use prost::Message;
+use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 /// The number of revisions in a tail. One would not do: two histories may end in the same deletion.
@@ -21,22 +23,16 @@ pub(super) enum Detail {
     Outline,
 }
 
-/// `mvccpb.KeyValue` without the value and the revision, which a stored deletion lacks.
-#[derive(Clone, PartialEq, Message)]
-struct Outline {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(int64, tag = "2")]
-    created: i64,
-    #[prost(int64, tag = "4")]
-    version: i64,
-    #[prost(int64, tag = "6")]
-    lease: i64,
+/// An event's record without the value, and without the revision, which a stored deletion lacks.
+/// Stored digests cover exactly these fields.
+fn outline_of(event: &Event) -> KeyValue {
+    const FIELDS: [Field; 4] = [Field::Key, Field::Created, Field::Version, Field::Lease];
+    KeyValue::decode_fields(&event.record, &FIELDS).unwrap_or_default()
 }
 
 /// The key of an event, and how often that key has been written. A deletion has the version 0.
-pub(super) fn key_and_version(event: &Event) -> (Vec<u8>, i64) {
-    let outline = Outline::decode(&*event.record).unwrap_or_default();
+pub(super) fn key_and_version(event: &Event) -> (Bytes, i64) {
+    let outline = outline_of(event);
     (outline.key, outline.version)
 }
 
@@ -46,7 +42,7 @@ pub(super) fn digest(events: &[Event], detail: Detail) -> u32 {
     for event in events {
         hasher.update([u8::from(event.is_deletion)]);
         if event.is_deletion || detail == Detail::Outline {
-            hasher.update(Outline::decode(&*event.record).unwrap_or_default().encode_to_vec());
+            hasher.update(outline_of(event).encode_to_vec());
         } else {
             hasher.update(&event.record);
         }

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use etcd_operator_etcd::db::{Db, DbError, field};
+use etcd_operator_etcd::db::{Db, DbError, Field, bytes_of};
 
 use super::at_rest::{EncryptionConfig, Unreadable, key_label};
 use super::component::text;
@@ -89,23 +89,16 @@ fn token_key_id(secret: &[u8]) -> Option<String> {
 
 /// Visits the key and the newest value of everything that is not deleted.
 fn for_each_current(db: &Db, mut visit: impl FnMut(&[u8], &[u8])) -> Result<(), DbError> {
-    /// A field of `mvccpb.KeyValue`.
-    fn part(record: &[u8], number: u32) -> &[u8] {
-        field(record, number).first().copied().unwrap_or_default()
-    }
-    const KEY: u32 = 1;
-    const VALUE: u32 = 5;
-
     let mut newest = HashMap::new();
     db.records::<DbError>(b"key", |revision, record| {
-        newest.insert(part(record, KEY).to_vec(), revision.to_vec());
+        newest.insert(bytes_of(record, Field::Key).to_vec(), revision.to_vec());
         Ok(())
     })?;
     db.records(b"key", |revision, record| {
-        let key = part(record, KEY);
+        let key = bytes_of(record, Field::Key);
         if revision.len() == REVISION_BYTES && newest.get(key).is_some_and(|last| last == revision)
         {
-            visit(key, part(record, VALUE));
+            visit(key, bytes_of(record, Field::Value));
         }
         Ok(())
     })

@@ -30,12 +30,15 @@ pub struct Event {
     /// Whether its type is DELETE.
     #[prost(bool, tag = "1")]
     pub is_deletion: bool,
-    /// The `mvccpb.KeyValue`. That of a put is the record that etcd stores.
+    /// The `mvccpb.KeyValue`. For a put, this is the record that etcd stores.
     #[prost(bytes = "vec", tag = "2")]
     pub record: Vec<u8>,
 }
 
-/// `mvccpb.KeyValue`, without the value.
+/// A [`KeyValue`](crate::db::KeyValue) without the value.
+///
+/// This separate declaration avoids copying values: a continuous backup decodes every record from a
+/// borrowed slice, and passes the value on still encoded.
 #[derive(Clone, PartialEq, Eq, Message)]
 pub struct RecordHead {
     /// The key.
@@ -86,7 +89,7 @@ pub struct Changes {
     endpoint: String,
     responses: Streaming<WatchResponse>,
     received: VecDeque<Revision>,
-    /// Whether the last of those may have more events.
+    /// Whether the last received revision may have more events.
     is_fragment: bool,
 }
 

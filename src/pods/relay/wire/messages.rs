@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 
 use bytes::Bytes;
+pub use etcd_operator_etcd::db::KeyValue;
 pub use etcd_operator_etcd::rpc::{Header, Member, MemberListRequest, MemberListResponse};
 use prost::{Message, Oneof};
 
@@ -29,14 +30,6 @@ pub struct RangeResponse {
     pub header: Option<Header>,
     #[prost(message, repeated, tag = "2")]
     pub kvs: Vec<KeyValue>,
-}
-
-#[derive(Clone, PartialEq, Message)]
-pub struct KeyValue {
-    #[prost(int64, tag = "3")]
-    pub mod_revision: i64,
-    #[prost(bytes = "bytes", tag = "5")]
-    pub value: Bytes,
 }
 
 /// A PutRequest.

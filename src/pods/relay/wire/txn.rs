@@ -165,7 +165,7 @@ pub fn stored(response: &RangeResponse) -> Stored {
             _ => None,
         }
     });
-    Stored { revision: found.mod_revision, receipt }
+    Stored { revision: found.modified, receipt }
 }
 
 /// The slot in one of the responses to a failed transaction.
