@@ -13,6 +13,7 @@ mod fetch;
 mod format;
 pub mod history;
 mod http;
+mod job;
 pub mod keys;
 mod manifest;
 mod plain;
@@ -31,13 +32,13 @@ pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, 
 pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
+pub use job::{Job, Sharing};
 pub use manifest::{ClusterLineage, DATA, FORMAT, MANUAL_RUN, Manifest, Name, is_data};
 pub use plain::{
     Expected, UnpackError, make_plain, manifest_beside, remove_partial, unpack, write_plain,
 };
 pub use progress::{Progress, Stage, Transfer, counted};
 pub use prune::{Owner, prune};
-pub use report::report;
 pub use request::Request;
 pub use retention::Retention;
 pub use space::{BackupSpace, Disk, DiskReserve, FileSystem, NoLimit, SpaceCheck, SpaceError};

@@ -6,7 +6,7 @@ use crate::{Backup, Error};
 
 /// Describes a backup for a status. `kept` is the result of pruning the older backups.
 #[must_use]
-pub fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> BackupTaken {
+pub(crate) fn report(path: String, backup: &Backup, kept: Result<usize, Error>) -> BackupTaken {
     let manifest = &backup.manifest;
     let count = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     BackupTaken {

@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use etcd_operator_api::member::BackupTaken;
 use etcd_operator_backup::{
-    self as backup, Owner, Progress, Request, Retention, SpaceCheck, SpaceError, Stage, Store,
+    self as backup, Job, Progress, Request, Retention, Sharing, SpaceCheck, SpaceError, Stage,
+    Store,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::Dial;
@@ -150,16 +151,19 @@ impl Upload {
     }
 
     async fn take(&self, transfer: &Transfer) -> Result<BackupTaken, backup::Error> {
-        let Self { store, request, .. } = self;
         let etcd = self.access.endpoint(self.dial.as_ref(), &self.endpoint).await?;
-        let taken =
-            backup::take(etcd.as_ref(), store, transfer, request, clock::now(), &transfer.progress)
-                .await?;
-        let lineage = taken.manifest.cluster_lineage();
-        let owner = Owner { backup: &request.backup, lineage: Some(&lineage) };
-        let kept =
-            backup::prune(store, owner, self.retention, Some(&taken.name), clock::now()).await;
-        Ok(backup::report(format!("{}/{}", self.store_url, taken.name.data()), &taken, kept))
+        let job = Job {
+            etcd: etcd.as_ref(),
+            store: &self.store,
+            location: &self.store_url,
+            sharing: Sharing::Shared,
+            space: transfer,
+            request: &self.request,
+            retention: self.retention,
+            progress: &transfer.progress,
+            clock: clock::now,
+        };
+        job.run().await
     }
 }
 

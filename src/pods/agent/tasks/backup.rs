@@ -12,7 +12,8 @@ use std::time::Duration;
 use etcd_operator_api::member::{BackupReport, BackupRequest, BackupTaken, OrderSpec};
 use etcd_operator_backup::history::State;
 use etcd_operator_backup::{
-    self as backup, BackupSpace, DiskReserve, FailureReason, Owner, Retention, SpaceCheck, Store,
+    self as backup, BackupSpace, DiskReserve, FailureReason, Job, Owner, Retention, Sharing,
+    SpaceCheck, Store,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::Tls;
@@ -34,10 +35,11 @@ pub(crate) fn reconcile(
     let task_id = |request: &BackupRequest| format!("{}/{}", request.name, request.id);
     // Only the recorder knows how much room the snapshot of a continuous backup has.
     let is_starting = |request: &BackupRequest| {
-        context.member.spec.recordings.iter().any(|it| it.name == request.name)
+        context.member.spec.recordings.iter().any(|recording| recording.name == request.name)
             && !recorders.state(&request.name).is_some_and(|state| state.is_listed())
     };
-    let (mut reports, mut next) = (Vec::new(), None);
+    let mut reports = Vec::new();
+    let mut next = None;
     for request in &context.member.spec.backups {
         let mut reported = context.reported().flat_map(|status| &status.backups);
         let finished = task.outcome(&task_id(request)).and_then(Result::ok);
@@ -67,21 +69,31 @@ async fn run(
     recorder: Option<Arc<State>>,
 ) -> Result<BackupReport, Infallible> {
     let _lock = context.agent.backup_lock.lock().await;
-    let (taken, reason, message) = match take(&context, &order, &request, recorder.as_deref()).await
-    {
-        Ok(taken) => (Some(taken), String::new(), String::new()),
-        Err(error) => {
-            let reason = match &error {
-                TaskError::Backup(error) => error.reason(),
-                _ => FailureReason::StoreUnavailable,
-            };
-            let (reason, message) = (reason.to_string(), error.to_string());
-            let BackupRequest { name, id, .. } = &request;
-            tracing::warn!(backup = %name, run = %id, reason, message, "backup failed");
-            (None, reason, message)
-        }
+    let result = take(&context, &order, &request, recorder.as_deref()).await;
+    let mut report = BackupReport {
+        name: request.name,
+        id: request.id,
+        taken: None,
+        reason: String::new(),
+        message: String::new(),
     };
-    Ok(BackupReport { name: request.name, id: request.id, taken, reason, message })
+    match result {
+        Ok(taken) => report.taken = Some(taken),
+        Err(error) => {
+            report.reason = failure_reason(&error).to_string();
+            report.message = error.to_string();
+            let BackupReport { name, id, reason, message, .. } = &report;
+            tracing::warn!(backup = %name, run = %id, reason, message, "backup failed");
+        }
+    }
+    Ok(report)
+}
+
+fn failure_reason(error: &TaskError) -> FailureReason {
+    match error {
+        TaskError::Backup(error) => error.reason(),
+        _ => FailureReason::StoreUnavailable,
+    }
 }
 
 async fn take(
@@ -106,21 +118,32 @@ async fn take(
     };
     let reserve = BackupSpace(DiskReserve::new(dir, context.args().backup_reserve));
     let budget = recorder.map(State::snapshot_space);
-    let space = budget.as_ref().map_or(&reserve as &dyn SpaceCheck, |it| it);
+    let space: &dyn SpaceCheck = match &budget {
+        Some(budget) => budget,
+        None => &reserve,
+    };
     let progress = backup::Progress::default();
-    let take = || backup::take(client.as_ref(), &store, space, &run, clock::now(), &progress);
-    let mut taken = take().await;
-    if recorder.is_none()
-        && taken.as_ref().is_err_and(|error| error.reason() == FailureReason::NoRoom)
-    {
+    let dir_on_node = context.node_paths().backups().join(&request.name);
+    let location = dir_on_node.to_string_lossy();
+    let job = Job {
+        etcd: client.as_ref(),
+        store: &store,
+        location: &location,
+        sharing: Sharing::Exclusive,
+        space,
+        request: &run,
+        retention,
+        progress: &progress,
+        clock: clock::now,
+    };
+    let mut taken = job.run().await;
+    let lacks_room = taken.as_ref().is_err_and(|error| error.reason() == FailureReason::NoRoom);
+    if lacks_room && recorder.is_none() {
         // The retention may have been lowered, and pruning may be the only way to free space.
         backup::prune(&store, owner, retention, None, clock::now()).await?;
-        taken = take().await;
+        taken = job.run().await;
     }
-    let taken = taken?;
-    let pruned = backup::prune(&store, owner, retention, Some(&taken.name), clock::now()).await;
-    let path = context.node_paths().backups().join(&request.name).join(taken.name.data());
-    Ok(backup::report(path.to_string_lossy().into_owned(), &taken, pruned))
+    Ok(taken?)
 }
 
 /// A client of the etcd at `url`, with the client certificate in `pki`.
