@@ -77,7 +77,7 @@ impl Failover {
         self
     }
 
-    /// That server, and its index.
+    /// The server of last resort, and its index.
     pub(crate) fn last_resort(&self) -> Option<(usize, &Server)> {
         Some((self.listed, self.servers.get(self.listed)?))
     }

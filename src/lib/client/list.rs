@@ -24,7 +24,8 @@ pub async fn paged<K, T>(
 where
     K: Clone + DeserializeOwned + Debug,
 {
-    let (mut params, mut kept) = (params.clone().limit(params.limit.unwrap_or(PAGE)), Vec::new());
+    let mut params = params.clone().limit(params.limit.unwrap_or(PAGE));
+    let mut kept = Vec::new();
     loop {
         let page = api.list(&params).await?;
         kept.extend(page.items.into_iter().filter_map(&mut keep));

@@ -106,7 +106,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn polls_back_off_while_the_api_is_slow_or_fails_and_no_longer() {
         let mut pace = Pace::new(Duration::from_secs(1));
-        let (ok, failed) = (Ok(()), Err(()));
+        let ok = Ok(());
+        let failed = Err(());
         for (takes, result, pause) in [
             (0, ok, 1),
             (3, ok, 3),

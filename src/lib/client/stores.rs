@@ -19,7 +19,7 @@ pub use self::error::{ServiceError, StoreError};
 /// The bucket with the credentials and the CA from these Secrets, and with its Service's address.
 ///
 /// # Errors
-/// When one of those cannot be read, or `allowed` is not empty and lacks its location.
+/// When a Secret or the Service cannot be read, or `allowed` is not empty and lacks the bucket.
 pub async fn configure_bucket(
     secrets: &Api<Secret>,
     spec: &Bucket,
@@ -127,7 +127,8 @@ pub async fn read_secret(
     name: &str,
 ) -> Result<Secret, StoreError> {
     let secret = secrets.get(name).await;
-    let (field, name) = (field.to_owned(), name.to_owned());
+    let field = field.to_owned();
+    let name = name.to_owned();
     secret.map_err(|error| match error {
         kube::Error::Api(status) if status.code == 404 => StoreError::SecretMissing { field, name },
         kube::Error::Api(status) if status.code == 403 => {

@@ -22,7 +22,8 @@ use tower::{BoxError, Service, ServiceBuilder};
 use crate::{CONNECT_TIMEOUT, REQUEST_TIMEOUT};
 
 pub(crate) fn client(config: &Config) -> Result<Client, BoxError> {
-    let (mut tcp, tls) = (HttpConnector::new(), tls(config)?);
+    let mut tcp = HttpConnector::new();
+    let tls = tls(config)?;
     tcp.enforce_http(false);
     let Some(proxy) = config.proxy_url.clone() else { return over(tcp, tls, config) };
     match proxy.scheme_str() {
@@ -33,7 +34,7 @@ pub(crate) fn client(config: &Config) -> Result<Client, BoxError> {
             let parsed = Matcher::builder().all(proxy.to_string()).build();
             let mut tunnel = Tunnel::new(proxy, to_proxy);
             if let Some(auth) =
-                parsed.intercept(&config.cluster_url).and_then(|it| it.basic_auth().cloned())
+                parsed.intercept(&config.cluster_url).and_then(|route| route.basic_auth().cloned())
             {
                 tunnel = tunnel.with_auth(auth);
             }
@@ -67,18 +68,21 @@ where
     Ok(Client::new(service, config.default_namespace.clone()))
 }
 
-/// Leaves to kube the certificates of credential plugins, the system's CAs and
-/// `insecure-skip-tls-verify`.
+/// Applies Go's rules to the kubeconfig's certificate, key and CA. kube still handles the
+/// certificates of credential plugins, the system's CAs and `insecure-skip-tls-verify`.
 fn tls(config: &Config) -> Result<ClientConfig, BoxError> {
     let mut rest = config.clone();
     let user = &mut rest.auth_info;
-    let (certificate, key) = (user.client_certificate_data.take(), user.client_key_data.take());
+    let certificate = user.client_certificate_data.take();
+    let key = user.client_key_data.take();
     let certificate = load(certificate.as_deref(), user.client_certificate.take())?;
     let key = load(key.as_ref().map(|key| key.expose_secret()), user.client_key.take())?;
-    let (roots, file) = (rest.root_cert.as_mut().map(std::mem::take), rest.root_cert_file.take());
+    let roots = rest.root_cert.as_mut().map(std::mem::take);
+    let file = rest.root_cert_file.take();
     let mut tls = rest.rustls_client_config()?;
     if certificate.is_some() || key.is_some() {
-        let (certificate, key) = (certificate.unwrap_or_default(), key.unwrap_or_default());
+        let certificate = certificate.unwrap_or_default();
+        let key = key.unwrap_or_default();
         tls.client_auth_cert_resolver = Arc::new(etcd_operator_tls::identity(&certificate, &key)?);
     }
     if let Some(roots) = roots.filter(|_| !config.accept_invalid_certs) {

@@ -105,7 +105,7 @@ impl EtcdClient {
             }));
         let client = Client::from_channel(AnyChannel::Tonic(channel.clone()), None)
             .await
-            .map_err(|e| config(e.to_string()))?;
+            .map_err(|error| config(error.to_string()))?;
         Ok(Self { endpoint: endpoint.to_owned(), channel, client, token: None })
     }
 

@@ -41,7 +41,7 @@ impl Metrics {
             let Some((series, value)) = line.rsplit_once(' ') else { continue };
             let (name, labels) = series.split_once('{').unwrap_or((series, ""));
             let label = |name: &str| labels.split_once(&format!("{name}=\""))?.1.split('"').next();
-            // A duration is the standard library's checked conversion of a float.
+            // Every value goes through `Duration`, which refuses a negative or infinite float.
             let seconds =
                 value.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
             let Some(seconds) = seconds else { continue };

@@ -1,5 +1,6 @@
 //! `etcdserverpb.Cluster/MemberList` with the `linearizable` field, which etcd-client omits, and
-//! `Authenticate`, whose token it keeps to itself. The field numbers are from etcd's `rpc.proto`.
+//! `Authenticate`, whose token etcd-client does not expose. The field numbers are from
+//! etcd's `rpc.proto`.
 
 #![allow(missing_docs, reason = "the fields are those of etcd's API")]
 
@@ -71,7 +72,7 @@ pub(crate) async fn unary<R: prost::Message + Default + 'static>(
     token: Option<AsciiMetadataValue>,
 ) -> Result<R, tonic::Status> {
     let mut grpc = tonic::client::Grpc::new(channel);
-    grpc.ready().await.map_err(|e| tonic::Status::from_error(Box::new(e)))?;
+    grpc.ready().await.map_err(|error| tonic::Status::from_error(Box::new(error)))?;
     let mut request = tonic::Request::new(request);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token);

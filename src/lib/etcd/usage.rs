@@ -13,9 +13,10 @@ use crate::db::{Db, DbError, Record};
 
 /// The length of the lists of keys.
 const TOP: usize = 20;
-/// Further pairs of a resource and a namespace count as [`OTHER`], which limits the memory.
+/// The limit on pairs of a resource and a namespace, to bound the memory. Further pairs count as
+/// [`OTHER`].
 const MAX_GROUPS: usize = 50_000;
-/// Further keys are not remembered. The table then has 71 MB, and an agent's limit is 256 MiB.
+/// The limit on remembered keys. Their table then has 71 MB, and an agent's limit is 256 MiB.
 const MAX_KEYS: usize = 3_600_000;
 const OTHER: &str = "(other)";
 /// The API servers' `--etcd-prefix` in Kubernetes and in OpenShift.
@@ -79,7 +80,7 @@ pub struct Group {
     pub resource: String,
     /// The namespace, if there is one.
     pub namespace: String,
-    /// What they take.
+    /// The keys' bytes and writes.
     #[serde(flatten)]
     pub share: Share,
 }

@@ -335,7 +335,8 @@ mod tests {
 
     #[test]
     fn a_key_of_another_certificate_is_refused() {
-        let ((cert, _), (_, other)) = (ca(), ca());
+        let (cert, _) = ca();
+        let (_, other) = ca();
         assert!(
             Ca::from_pem("etcd-ca", &cert, &other)
                 .err()

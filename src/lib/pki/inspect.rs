@@ -88,7 +88,8 @@ pub fn names(cert: &str) -> (Vec<IpAddr>, Vec<String>) {
 
 fn alternative_names(cert: &X509Certificate<'_>) -> (Vec<IpAddr>, Vec<String>) {
     let names = cert.subject_alternative_name().ok().flatten();
-    let (mut ips, mut dns) = (Vec::new(), Vec::new());
+    let mut ips = Vec::new();
+    let mut dns = Vec::new();
     for name in names.map(|names| names.value.general_names.as_slice()).unwrap_or_default() {
         match name {
             GeneralName::IPAddress(bytes) => ips.extend(

@@ -28,7 +28,8 @@ impl Issuer {
                 _ => None,
             }
         });
-        let (mut params, has_key_id) = (CertificateParams::default(), key_id.is_some());
+        let mut params = CertificateParams::default();
+        let has_key_id = key_id.is_some();
         params.key_identifier_method = KeyIdMethod::PreSpecified(key_id.unwrap_or_default());
         Some(Self {
             placeholder: rcgen::Issuer::new(params, key),

@@ -130,7 +130,8 @@ impl Parsed {
     }
 }
 
-/// X.509 version 1 cannot say so, and etcd trusts such a certificate if it is in its CA file.
+/// A self-issued certificate of X.509 version 1 counts as a CA. That version has no CA flag, and
+/// etcd trusts such a certificate in its CA file.
 fn is_ca(cert: &X509Certificate<'_>) -> bool {
     cert.is_ca() || cert.version == X509Version::V1 && cert.subject() == cert.issuer()
 }

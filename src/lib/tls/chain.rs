@@ -81,7 +81,7 @@ fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
     }
 }
 
-/// Whether two certificates are of one party, which a chain may have only once.
+/// Whether two certificates have the same subject, key and SANs. A chain may not have both.
 fn are_alike(one: &X509Certificate<'_>, other: &X509Certificate<'_>) -> bool {
     one.subject().as_raw() == other.subject().as_raw()
         && one.public_key().raw == other.public_key().raw

@@ -1,4 +1,4 @@
-//! A reader of DER that refuses what Go's refuses. Each method returns `None` for that.
+//! A reader of DER that is as strict as Go's. Each method returns `None` for input that Go refuses.
 //!
 //! An element is a tag, a length and the content: `02 01 05` is the integer 5. Each method consumes
 //! elements from the front of the input.

@@ -47,7 +47,7 @@ pub fn identity(chain: &[u8], key: &[u8]) -> Result<SingleCertAndKey, TlsError> 
     let chain = certificates(chain);
     let leaf = chain.first().and_then(|leaf| parse(leaf).ok()).ok_or(TlsError::NoCertificate)?;
     let der = blocks(key, "PRIVATE KEY").into_iter().next().ok_or(TlsError::NoKey)?;
-    // Go goes by the content, whatever the label says.
+    // Go detects a key's format from its content, and not from its PEM label.
     let forms = [
         PrivateKeyDer::Pkcs8(der.clone().into()),
         PrivateKeyDer::Pkcs1(der.clone().into()),

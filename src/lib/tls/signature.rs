@@ -24,7 +24,7 @@ pub fn schemes() -> Vec<SignatureScheme> {
 /// Verifies that the peer of a TLS 1.3 handshake has the certificate's key.
 ///
 /// # Errors
-/// If it has not.
+/// If the signature cannot be verified with that key.
 pub fn verify_tls13(
     message: &[u8],
     certificate: &CertificateDer<'_>,
@@ -37,7 +37,7 @@ pub fn verify_tls13(
 /// The same for TLS 1.2, in which a scheme does not name the curve.
 ///
 /// # Errors
-/// If it has not.
+/// If the signature cannot be verified with that key.
 pub fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,

@@ -17,13 +17,14 @@ use etcd_operator_past::{Answer, Question, write_database, write_past};
 use crate::args::AgentArgs;
 use crate::host::endpoint;
 
-/// It may only read. Clients such as k9s first ask what they may do.
+/// The user of the temporary API server may only read, and ask for its own permissions, as clients
+/// such as k9s do first.
 const POLICY: &str = r#"{"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","namespace":"*","resource":"*","apiGroup":"*","nonResourcePath":"*","readonly":true}}
 {"apiVersion":"abac.authorization.kubernetes.io/v1beta1","kind":"Policy","spec":{"user":"past","resource":"selfsubjectaccessreviews","apiGroup":"authorization.k8s.io"}}
 "#;
-/// What an API server and an etcd need for a small cluster.
+/// The memory that an API server and an etcd need for a small cluster.
 const LEAST_MEMORY: u64 = 768 << 20;
-/// What they need for a few objects.
+/// The memory that they need for a few objects.
 const LEAST_FOR_VERSIONS: u64 = 384 << 20;
 const LOOPBACK_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -76,7 +77,8 @@ pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
         Question::Summary(..) => 0,
     };
     check_memory(&std::fs::read_to_string("/proc/meminfo")?, needed)?;
-    let (dir, paths) = (&request.dir, agent.paths(&request.cluster));
+    let dir = &request.dir;
+    let paths = agent.paths(&request.cluster);
     let database = dir.join("etcd/member/snap/db");
     std::fs::create_dir_all(dir.join("etcd/member/snap"))?;
     // The files last only as long as the pod, like those of a restore.
@@ -170,7 +172,8 @@ async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Buck
     }
 }
 
-/// The scheduler's view says little, because the control plane's pods request almost no memory.
+/// Checks the node's available memory. The scheduler cannot, because the control plane's pods
+/// request almost none.
 fn check_memory(meminfo: &str, needed: u64) -> Result<()> {
     let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
     let available =
@@ -181,7 +184,7 @@ fn check_memory(meminfo: &str, needed: u64) -> Result<()> {
     }
 }
 
-/// The accident may be seconds old.
+/// Waits until the backup has recorded the wanted moment, because the accident may be seconds old.
 async fn until_current(store: &Store, question: &Question) -> Result<()> {
     let needed = match question.moment() {
         Moment::Latest => Moment::Time(clock::now()),

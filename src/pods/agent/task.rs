@@ -58,7 +58,9 @@ impl<T: Clone + Send + 'static> Task<T> {
             if !state.is_for(id) {
                 *state = State::new(Some(id));
             }
-            let (task, changed, id) = (self.clone(), Arc::clone(&context.changed), id.to_owned());
+            let task = self.clone();
+            let changed = Arc::clone(&context.changed);
+            let id = id.to_owned();
             state.running = Some(context.agent.spawn(async move {
                 task.finish(&id, work.await.map_err(|error| error.to_string()));
                 changed.notify_one();
@@ -138,7 +140,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_failure_is_retried_after_a_delay_and_a_success_is_kept() {
-        let (context, task) = (context(), Task::default());
+        let context = context();
+        let task = Task::default();
         let failed = Some(Err("failed".to_owned()));
         assert_eq!(task.run(&context, "a", returns(Err("failed"))), None);
         context.changed.notified().await;
@@ -156,7 +159,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_new_request_waits_for_the_running_one_unless_it_cancels_that() {
-        let (context, task) = (context(), Task::default());
+        let context = context();
+        let task = Task::default();
         task.run(&context, "a", pending::<Result<u8, &str>>());
         task.run(&context, "b", returns(Ok(1)));
         assert!(task.state().is_for("a"));

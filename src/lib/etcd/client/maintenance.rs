@@ -149,10 +149,12 @@ impl EtcdClient {
             let next = self.call("Snapshot", SNAPSHOT_CHUNK_TIMEOUT, stream.message()).await?;
             let Some(chunk) = next else { break };
             digest.update(chunk.blob());
-            out.write_all(chunk.blob()).await.map_err(|e| failed(format!("cannot write: {e}")))?;
+            out.write_all(chunk.blob())
+                .await
+                .map_err(|error| failed(format!("cannot write: {error}")))?;
         }
-        let (bytes, sha256) = digest.finish().map_err(|e| failed(e.to_string()))?;
-        out.flush().await.map_err(|e| failed(format!("cannot write: {e}")))?;
+        let (bytes, sha256) = digest.finish().map_err(|error| failed(error.to_string()))?;
+        out.flush().await.map_err(|error| failed(format!("cannot write: {error}")))?;
         Ok(Snapshot { bytes, sha256 })
     }
 }

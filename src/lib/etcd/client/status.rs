@@ -104,17 +104,16 @@ impl EtcdClient {
     pub async fn status(&self, timeout: Duration) -> Result<MemberStatus, EtcdError> {
         let mut client = self.client.clone();
         let status = self.call("Status", timeout, client.status()).await?;
-        let (cluster, member, revision) =
-            status.header().map_or((0, 0, 0), |h| (h.cluster_id(), h.member_id(), h.revision()));
+        let header = status.header();
         Ok(MemberStatus {
-            cluster_id: ClusterId(cluster),
-            member_id: MemberId(member),
+            cluster_id: ClusterId(header.map_or(0, |header| header.cluster_id())),
+            member_id: MemberId(header.map_or(0, |header| header.member_id())),
             version: status.version().to_owned(),
             leader: (status.leader() != 0).then(|| MemberId(status.leader())),
             raft_term: status.raft_term(),
             raft_index: status.raft_index(),
             applied_index: status.raft_applied_index(),
-            revision,
+            revision: header.map_or(0, |header| header.revision()),
             db_size: status.db_size(),
             db_in_use: status.raft_used_db_size(),
             db_quota: status.db_size_quota(),
@@ -123,8 +122,8 @@ impl EtcdClient {
             storage_version: status.storage_version().to_owned(),
             downgrade: status
                 .downgrade_info()
-                .filter(|d| d.enabled())
-                .map(|d| DowngradeInfo::target_version(d).to_owned()),
+                .filter(|info| info.enabled())
+                .map(|info| DowngradeInfo::target_version(info).to_owned()),
         })
     }
 }

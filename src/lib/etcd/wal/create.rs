@@ -86,7 +86,7 @@ pub fn create(member: &Path, owner: Owner, name: &str, peer_urls: &[String]) -> 
     write(&member.join("snap"), FIRST, "snap", &file)
 }
 
-/// etcd 3.5 takes the members from here.
+/// The v2 store of the Raft snapshot, from which etcd 3.5 takes the members.
 fn v2_store(node: u64, peer_urls: &[String]) -> Value {
     let mut path = format!("/0/members/{node:x}/raftAttributes");
     let mut tree = json!({"Path": path, "Value": json!({"peerURLs": peer_urls}).to_string()});

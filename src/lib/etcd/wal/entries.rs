@@ -19,7 +19,7 @@ use super::segment::{Next, Segment, SegmentFile, list};
 pub struct Entries {
     /// The entries in order. Their indexes have gaps where the log is damaged.
     pub all: Vec<LoggedEntry>,
-    /// Whether they start with the cluster's very first entry, and on an empty database.
+    /// Whether the entries start with the cluster's very first entry, and on an empty database.
     pub is_from_bootstrap: bool,
     /// Why entries after the last one may have been lost.
     pub damaged_end: Option<String>,
@@ -77,7 +77,7 @@ impl Entries {
             };
             if record.kind == SNAPSHOT {
                 let SnapshotRecord { index, .. } = segment.decode(&record.data)?;
-                // `etcdutl snapshot restore` writes one before the first request.
+                // `etcdutl snapshot restore` writes a snapshot record before the first request.
                 self.is_from_bootstrap &= *has_data || index == 0;
                 self.committed = self.committed.max(index);
             }
@@ -86,7 +86,7 @@ impl Entries {
                 self.committed = self.committed.max(commit);
             }
             if record.kind == ENTRY {
-                // Earlier damage is a gap between the indexes now.
+                // The log continues, so earlier damage is not its end, but a gap in the indexes.
                 self.damaged_end = None;
                 let Entry { term, index } = segment.decode(&record.data)?;
                 if self.all.is_empty() {

@@ -66,16 +66,20 @@ impl LogPosition {
             // A later entry has a lower index if Raft overwrote the tail. The later entry counts.
             ENTRY => {
                 let entry: Entry = segment.decode(&record.data)?;
-                (self.last_term, self.last_index) = (entry.term, entry.index);
+                self.last_term = entry.term;
+                self.last_index = entry.index;
             }
             HARD_STATE => {
                 let state: HardState = segment.decode(&record.data)?;
-                (self.term, self.vote, self.commit) = (state.term, state.vote, state.commit);
+                self.term = state.term;
+                self.vote = state.vote;
+                self.commit = state.commit;
             }
             SNAPSHOT => {
                 let snapshot: SnapshotRecord = segment.decode(&record.data)?;
                 if snapshot.index > self.last_index {
-                    (self.last_term, self.last_index) = (snapshot.term, snapshot.index);
+                    self.last_term = snapshot.term;
+                    self.last_index = snapshot.index;
                 }
             }
             METADATA | CRC => {}

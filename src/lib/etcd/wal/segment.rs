@@ -54,8 +54,11 @@ pub(super) fn segments(wal_dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(wal_dir)? {
         let path = entry?.path();
-        let name = path.file_name().and_then(|n| n.to_str()).and_then(|n| n.strip_suffix(".wal"));
-        if let Some((sequence, _)) = name.and_then(|n| n.split_once('-'))
+        let name = path
+            .file_name()
+            .and_then(|name| name.to_str())
+            .and_then(|name| name.strip_suffix(".wal"));
+        if let Some((sequence, _)) = name.and_then(|name| name.split_once('-'))
             && let Ok(sequence) = u64::from_str_radix(sequence, 16)
         {
             found.push((sequence, path));
@@ -169,7 +172,8 @@ impl Segment {
                     self.corrupt("it does not continue the previous segment (CRC mismatch)")
                 );
             }
-            (self.crc, self.crc_known) = (record.crc, true);
+            self.crc = record.crc;
+            self.crc_known = true;
         } else {
             if !self.crc_known {
                 return Err(self.corrupt("it does not start with a CRC record"));

@@ -27,7 +27,7 @@ use crate::member::manifest;
 use crate::problem::Problem;
 use crate::task::Task;
 
-/// The longest time between rounds. Nothing shows that a reader has died or a copy was deleted.
+/// The longest time between rounds. Only a round notices a dead reader or a deleted copy.
 const INTERVAL: Duration = Duration::from_secs(60);
 /// How long the pod may take to start, or go without a reading.
 const SILENCE_LIMIT: Duration = Duration::from_secs(120);
@@ -83,7 +83,7 @@ fn request(context: &MemberContext) -> Option<&KeysRequest> {
     context.active_seat().and(context.member.spec.keys.as_ref())
 }
 
-/// What the node has to offer.
+/// The result of looking for the reader's ciphertext.
 enum Found {
     /// No keys are wanted, or the reader has not encrypted them as requested yet.
     Nothing,

@@ -43,7 +43,7 @@ pub(super) fn apply(
     Ok(())
 }
 
-/// The directory goes last, because it shows that there is something to remove.
+/// Removes the pod and then its directory, whose presence marks a removal as unfinished.
 pub(super) fn remove(context: &MemberContext) -> Result<(), Problem> {
     files::remove(&manifest(context))?;
     files::remove_dir(&dir(context))
@@ -82,8 +82,8 @@ fn pod(context: &MemberContext, request: &KeysRequest, image: &str, program: &st
     pod
 }
 
-/// A flag of the control plane may name any file, also through a symbolic link that the agent
-/// cannot see. So no list of directories would do.
+/// Mounts the node's whole file system read-only, because a flag of the control plane may name any
+/// file, also through a symbolic link that the agent cannot see.
 fn mount_host_root(pod: &mut Pod) {
     let spec = pod.spec.get_or_insert_default();
     spec.volumes.get_or_insert_default().push(Volume {

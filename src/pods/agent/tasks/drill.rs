@@ -63,10 +63,11 @@ pub(crate) fn reconcile(
 /// Returns the revision at which the chain of a continuous backup was compared with the snapshot.
 async fn unpack(context: MemberContext, request: DrillRequest) -> Result<Option<i64>, TaskError> {
     let _lock = context.agent.backup_lock.lock().await;
-    let (args, cluster) = (context.args(), context.cluster());
+    let args = context.args();
+    let cluster = context.cluster();
     let backup = PackedBackup::locate(args, cluster, &request.path, request.remote.as_ref())?;
     let snapshot = context.paths().drill_snapshot(&request.id);
-    // The pod starts once the snapshot has its name.
+    // The pod starts once `snapshot` exists, so the file has another name until it is checked.
     let unpacked = snapshot.with_extension("unpacked");
     files::remove(&unpacked)?;
     let keys = &context.agent.key.unseal(&request.sealed_identity)?;
@@ -108,7 +109,8 @@ fn image(
 }
 
 fn start_pod(context: &MemberContext, id: &str, image: &str) -> Result<(), Problem> {
-    let (args, cluster) = (context.args(), context.cluster());
+    let args = context.args();
+    let cluster = context.cluster();
     let Some(ip) = context.member_address() else { return Ok(()) };
     // The member's keeper may be of a version that does not support drills.
     let program = args.paths(cluster).drill().join("keeper");

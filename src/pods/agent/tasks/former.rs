@@ -11,7 +11,7 @@ use super::recording::blank_report;
 use crate::context::MemberContext;
 use crate::task::Task;
 
-/// The administrator may delete a copy too.
+/// How often the copies are listed again, to notice one that the administrator has deleted.
 const INTERVAL: Duration = Duration::from_secs(300);
 
 /// The former copies of one EtcdMember.
@@ -29,23 +29,26 @@ impl Former {
         let requests = &context.member.spec.former_recordings;
         if self.listed.as_ref().is_none_or(|(last, at)| last != requests || at.elapsed() > INTERVAL)
         {
-            (self.listed, self.listings) =
-                (Some((requests.clone(), clock::instant())), self.listings + 1);
+            self.listed = Some((requests.clone(), clock::instant()));
+            self.listings += 1;
         }
-        let exists = |it: &FormerRecording| context.paths().backups().join(&it.name).is_dir();
+        let exists =
+            |request: &FormerRecording| context.paths().backups().join(&request.name).is_dir();
         if !requests.iter().any(exists) {
             return Vec::new();
         }
         let listed = self.task.run(context, &self.listings.to_string(), list(context.clone()));
         listed.and_then(Result::ok).unwrap_or_else(|| {
-            Vec::from_iter(requests.iter().filter_map(|it| last_report(context, &it.name)))
+            Vec::from_iter(
+                requests.iter().filter_map(|request| last_report(context, &request.name)),
+            )
         })
     }
 }
 
 fn last_report(context: &MemberContext, name: &str) -> Option<Recording> {
     let mut reported = context.reported().next().into_iter().flat_map(|status| &status.recordings);
-    reported.find(|it| it.name == name && it.is_former()).cloned()
+    reported.find(|report| report.name == name && report.is_former()).cloned()
 }
 
 async fn list(context: MemberContext) -> Result<Vec<Recording>, Error> {
@@ -57,8 +60,8 @@ async fn list(context: MemberContext) -> Result<Vec<Recording>, Error> {
         }
         let last = last_report(&context, &request.name);
         let report = Recording {
-            // A new time would be a status write without news.
-            time: last.map_or_else(|| clock::now().to_string(), |it| it.time),
+            // The time is kept, so that an unchanged copy causes no write of the status.
+            time: last.map_or_else(|| clock::now().to_string(), |last| last.time),
             reason: Recording::MOVED.into(),
             message: "another node records now; this copy is deleted once it has left the window"
                 .into(),

@@ -184,7 +184,8 @@ fn time_fsyncs(args: &AgentArgs) -> Result<Vec<Duration>, Problem> {
 }
 
 fn judge_fsyncs(times: &[Duration]) -> Check {
-    let (count, slow) = (times.len(), times.iter().filter(|time| **time > FSYNC_LIMIT).count());
+    let count = times.len();
+    let slow = times.iter().filter(|time| **time > FSYNC_LIMIT).count();
     let slowest = times.iter().max().copied().unwrap_or_default();
     let summary = format!("the slowest of {count} fsyncs took {} ms", slowest.as_millis());
     if slow > FSYNC_OUTLIERS {

@@ -67,8 +67,8 @@ impl Recorders {
                 None => start(context, config)?,
             };
             let running = self.0.entry(name.clone()).or_insert(running);
-            let taken = backups.iter().find(|it| it.name == name && it.taken.is_some());
-            if let Some(taken) = taken.filter(|it| it.id != running.announced) {
+            let taken = backups.iter().find(|report| report.name == name && report.taken.is_some());
+            if let Some(taken) = taken.filter(|report| report.id != running.announced) {
                 running.announced.clone_from(&taken.id);
                 running.task.state().snapshot_taken();
             }
@@ -80,7 +80,7 @@ impl Recorders {
 
 fn last_report(context: &MemberContext, name: String) -> Recording {
     let mut reported = context.reported().flat_map(|status| &status.recordings);
-    let last = reported.find(|it| it.name == name && !it.is_former());
+    let last = reported.find(|report| report.name == name && !report.is_former());
     last.cloned().unwrap_or_else(|| blank_report(context, name))
 }
 
@@ -108,7 +108,7 @@ fn config(context: &MemberContext, request: &RecordingRequest) -> Option<Config>
 fn threshold(reserve: u64, of_node: Option<i64>) -> u64 {
     match reserve {
         DiskReserve::PERCENT => {
-            of_node.map_or(DiskReserve::EVICTION_PERCENT, |it| it.unsigned_abs().min(100))
+            of_node.map_or(DiskReserve::EVICTION_PERCENT, |percent| percent.unsigned_abs().min(100))
         }
         _ => reserve,
     }

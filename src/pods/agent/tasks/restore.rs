@@ -96,8 +96,8 @@ pub(crate) fn reconcile(
     report(RestoreStep::Proven, "")
 }
 
-/// Cleans up after an abandoned restore. A keeper that has not started it must not, and the
-/// unpacked backup takes space beside etcd's data.
+/// Cleans up after an abandoned restore. Withdraws the keeper's request unless the keeper has
+/// started on it, and removes the unpacked backup, which takes space beside etcd's data.
 fn clean_up(paths: &Paths) -> Result<(), Problem> {
     let mut pending = files::read_json::<Recovery>(&paths.recovery_request())?;
     if let Some(request) =
@@ -233,7 +233,7 @@ fn verify(
     request: &RestoreRequest,
     db: &Path,
 ) -> Result<(), TaskError> {
-    // The size of a moment is known only now.
+    // The size of a snapshot from a continuous backup is known only after unpacking.
     let bytes = file_size(db)?;
     check_fits(bytes, &context.member, &context.paths())?;
     // The keeper makes the same check, but only after the other members have left.

@@ -40,7 +40,8 @@ pub(crate) fn reconcile(
     task: &Task<SnapshotStatus>,
 ) -> Outcome<SnapshotStatus> {
     let request = if let Some(boot) = &context.member.spec.boot {
-        let (id, endpoint) = (boot.snapshot.clone()?, boot.client_endpoint.clone());
+        let id = boot.snapshot.clone()?;
+        let endpoint = boot.client_endpoint.clone();
         let pki = boot_pki(&context.paths());
         Request { name: format!("boot-{id}"), id, endpoint, pki, reserve: BOOT_RESERVE }
     } else {
@@ -59,8 +60,10 @@ async fn take(context: MemberContext, request: Request) -> Result<SnapshotStatus
     let Request { id, name, endpoint, pki, reserve } = request;
     let recipients = &context.member.spec.recipients;
     let encryption = if recipients.is_empty() { "" } else { ENCRYPTED };
-    let (dir, file_name) = (context.paths().snapshots(), format!("{name}.db") + encryption);
-    let (file, record) = (dir.join(&file_name), dir.join(format!("{name}.json")));
+    let dir = context.paths().snapshots();
+    let file_name = format!("{name}.db") + encryption;
+    let file = dir.join(&file_name);
+    let record = dir.join(format!("{name}.json"));
     if let Ok(Some(status)) = files::read_json::<SnapshotStatus>(&record)
         && Path::new(&status.path).file_name().is_some_and(|name| dir.join(name).exists())
     {

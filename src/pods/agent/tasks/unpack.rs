@@ -45,7 +45,9 @@ impl PackedBackup {
         request: &RestoreRequest,
     ) -> Result<Self, TaskError> {
         let location = match &request.remote {
-            Some(remote) => remote.chain.clone().map(|it| Location::Chain(remote.clone(), it)),
+            Some(remote) => {
+                remote.chain.clone().map(|chain| Location::Chain(remote.clone(), chain))
+            }
             None => match local_backup_path(args, cluster, &request.path)? {
                 dir if dir.is_dir() || !request.to.is_empty() => {
                     Some(Location::Moment(dir, Moment::from_api(&request.to)?))
@@ -115,7 +117,7 @@ impl PackedBackup {
             }
         };
         tracing::info!(extracted.revision, skipped = ?extracted.skipped, "extracted a moment");
-        // The data directory is built from it.
+        // The data directory that is built from the snapshot needs as much space again.
         reserve.check(extracted.db_bytes).map_err(|error| {
             let _ = std::fs::remove_file(to);
             error.into()
@@ -141,7 +143,9 @@ impl PackedBackup {
                 let manifest = &backup::manifest_beside(file)?;
                 let staged = history::despite_merges(|| async move {
                     let catalog = Catalog::of(store).await?;
-                    let Some(chain) = manifest.as_ref().and_then(|it| catalog.chain_to(it)) else {
+                    let Some(chain) =
+                        manifest.as_ref().and_then(|manifest| catalog.chain_to(manifest))
+                    else {
                         return Ok(None);
                     };
                     Ok(Some(chain.stage(store, unpacked, reserve).await?))
@@ -159,7 +163,7 @@ impl PackedBackup {
 fn prepare(to: &Path, reserve_percent: u64) -> Result<DiskReserve, TaskError> {
     let dir = to.parent().unwrap_or(to);
     files::make_dir(dir, 0o700)?;
-    // An agent may have been killed.
+    // An agent that was killed may have left partial files.
     backup::remove_partial(to);
     Ok(DiskReserve::new(dir.to_owned(), reserve_percent))
 }
@@ -167,7 +171,8 @@ fn prepare(to: &Path, reserve_percent: u64) -> Result<DiskReserve, TaskError> {
 /// Translates a backup's path on the node to the path in the agent's container. Only the backup
 /// directories of the operator's clusters may be read.
 fn local_backup_path(args: &AgentArgs, cluster: &str, path: &str) -> Result<PathBuf, TaskError> {
-    let (own, path) = (args.node_paths(cluster), Path::new(path));
+    let own = args.node_paths(cluster);
+    let path = Path::new(path);
     let is_plain =
         |path: &&Path| path.components().all(|part| matches!(part, Component::Normal(_)));
     let relative = own.dir.parent().and_then(|all| path.strip_prefix(all).ok()).filter(is_plain);
