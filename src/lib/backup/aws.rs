@@ -132,11 +132,9 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
                 .join(" ");
             parent = None;
         } else if let Some((name, value)) = text.split_once(['=', ':']) {
-            let (name, value, indent) = (
-                name.trim().to_lowercase(),
-                bare_value(value),
-                line.len() - line.trim_start().len(),
-            );
+            let name = name.trim().to_lowercase();
+            let value = bare_value(value);
+            let indent = line.len() - line.trim_start().len();
             let name = match parent.as_ref().filter(|(_, outer)| indent > *outer) {
                 Some((parent, _)) => format!("{parent}.{name}"),
                 None => {

@@ -1,4 +1,8 @@
 //! Buckets in S3-compatible stores, Azure Blob Storage and Google Cloud Storage.
+//!
+//! A [`Bucket`] is only a location with credentials. It can be opened as a [`Store`], encrypted for
+//! a pod that needs it, or turned into a signed URL, from which a node downloads one object without
+//! credentials. `provider` has the settings of each kind of store, and `client` builds its client.
 
 mod client;
 mod provider;
@@ -68,12 +72,15 @@ impl Bucket {
         Ok(Store::objects(objects, prefix))
     }
 
-    /// Encrypts it, with its credentials, to the keys of a pod.
+    /// Encrypts the location, with its credentials, to the keys of a pod.
     ///
     /// # Errors
     /// When there is no recipient, or one is invalid.
     pub fn seal(&self, recipients: &[String]) -> Result<String, Error> {
-        seal(recipients, &serde_json::to_vec(self).map_err(|it| Error::Config(it.to_string()))?)
+        seal(
+            recipients,
+            &serde_json::to_vec(self).map_err(|error| Error::Config(error.to_string()))?,
+        )
     }
 
     /// Reverses [`Self::seal`].

@@ -204,7 +204,7 @@ impl Identities {
     }
 }
 
-/// A post-quantum key has about 2,000 characters.
+/// Lists public keys for a message. A post-quantum key is cut, as it has about 2,000 characters.
 fn abbreviated(recipients: &[String]) -> String {
     let short = |key: &String| match key.starts_with(POST_QUANTUM) {
         true => format!("{key:.40}..."),
@@ -225,7 +225,7 @@ impl Cipher {
     pub(crate) fn new(recipients: &[String]) -> Self {
         let own = match recipients.first() {
             None => Identities::default(),
-            // A classic key beside them would undo their protection.
+            // A classic key beside post-quantum keys would undo their protection.
             Some(key) if key.starts_with(POST_QUANTUM) => {
                 Identities(vec![Identity::PostQuantum(pq::Identity::generate())])
             }
@@ -345,7 +345,8 @@ mod tests {
 
     #[test]
     fn sealed_keys_are_opened_only_by_their_recipient() {
-        let (user, agent) = (Cipher::new(&[POST_QUANTUM.into()]).own, Identities::generate());
+        let user = Cipher::new(&[POST_QUANTUM.into()]).own;
+        let agent = Identities::generate();
         let sealed = user.seal(&agent.recipients()).unwrap();
         assert!(!sealed.contains(&hex(b"AGE-SECRET")));
         assert_eq!(agent.unseal(&sealed).unwrap().recipients(), user.recipients());
@@ -356,7 +357,8 @@ mod tests {
     #[test]
     fn key_files_are_read_as_people_save_them_and_errors_do_not_quote_them() {
         let key = x25519::Identity::generate();
-        let (secret, public) = (key.to_string(), key.to_public().to_string());
+        let secret = key.to_string();
+        let public = key.to_public().to_string();
         let secret = secret.expose_secret();
         let file = format!("\u{feff}# public key: {public}\r\n\r\n {secret} \r\n");
         assert_eq!(file.parse::<Identities>().unwrap().recipients(), [public.as_str()]);

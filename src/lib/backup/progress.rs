@@ -30,7 +30,8 @@ impl Progress {
             1 => Stage::Reading,
             _ => Stage::Verifying,
         };
-        let (done, total) = (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed));
+        let done = self.done.load(Ordering::Relaxed);
+        let total = self.total.load(Ordering::Relaxed);
         Transfer { stage, done, total }
     }
 }

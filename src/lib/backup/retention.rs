@@ -24,7 +24,7 @@ impl Retention {
             max_count,
             max_age: u64::try_from(max_age_seconds)
                 .ok()
-                .filter(|s| *s > 0)
+                .filter(|seconds| *seconds > 0)
                 .map(Duration::from_secs),
         }
     }
@@ -42,7 +42,7 @@ pub fn surplus<'a, L: Ord>(
     now: Timestamp,
 ) -> Vec<Name> {
     let mut newest_first: Vec<(&Name, L)> = backups.into_iter().collect();
-    newest_first.sort_by(|a, b| b.0.cmp(a.0));
+    newest_first.sort_by(|(left, _), (right, _)| right.cmp(left));
     let mut newest = BTreeMap::new();
     for (name, lineage) in &newest_first {
         newest.entry(lineage).or_insert(*name);
@@ -52,13 +52,13 @@ pub fn surplus<'a, L: Ord>(
         retention.max_age.is_some_and(|limit| elapsed > limit)
     };
     let too_many = |rank: usize| retention.max_count > 0 && rank >= retention.max_count;
-    let mut surplus: Vec<Name> = newest_first
-        .iter()
-        .enumerate()
-        .filter(|(rank, (name, _))| too_many(*rank) || too_old(name))
-        .filter(|(_, (name, lineage))| newest.get(lineage) != Some(name) && spare != Some(name))
-        .map(|(_, (name, _))| (*name).clone())
-        .collect();
+    let mut surplus = Vec::new();
+    for (rank, (name, lineage)) in newest_first.iter().enumerate() {
+        let is_protected = newest.get(lineage) == Some(name) || spare == Some(*name);
+        if !is_protected && (too_many(rank) || too_old(name)) {
+            surplus.push((*name).clone());
+        }
+    }
     surplus.reverse();
     surplus
 }

@@ -110,7 +110,8 @@ impl DiskReserve {
     }
 
     fn check_on(&self, disk: Disk, needed: u64) -> Result<(), SpaceError> {
-        let (free, reserve) = (disk.free, self.on(disk));
+        let free = disk.free;
+        let reserve = self.on(disk);
         if free >= needed.saturating_add(reserve) {
             return Ok(());
         }
@@ -243,7 +244,8 @@ mod tests {
 
     #[test]
     fn the_advice_names_only_what_would_help() {
-        let advice = |why: String| ["maxBackups", "BACKUP_RESERVE"].map(|it| why.contains(it));
+        let advice =
+            |why: String| ["maxBackups", "BACKUP_RESERVE"].map(|setting| why.contains(setting));
         assert_eq!(backup(20, 860, SMALL, SMALL).map_err(advice), Err([false, true]));
         assert_eq!(backup(20, 820, 3 * GB, SMALL).map_err(advice), Err([true, true]));
         assert_eq!(backup(1, 990, GB, SMALL).map_err(advice), Err([true, false]));

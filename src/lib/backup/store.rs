@@ -1,4 +1,9 @@
 //! The storage of backups: a local directory, or a prefix in a bucket.
+//!
+//! A backup is two objects: its data, and a manifest that is written last and removed first. A
+//! listing pairs them by name. Data without a manifest is *unfinished*. A backup is *damaged* if
+//! its manifest is unreadable, or its data is missing or has another size. The segments of a
+//! continuous backup are plain objects in a subdirectory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -62,6 +67,34 @@ pub struct Listing {
     pub damaged: Vec<(Name, Error)>,
 }
 
+/// The objects of a store's backups, before any manifest is read.
+#[derive(Default)]
+struct Names {
+    manifests: BTreeSet<Name>,
+    /// The size of each data object.
+    data: BTreeMap<Name, u64>,
+}
+
+impl Names {
+    /// Adds a file, if it has the name of a manifest or of a backup's data.
+    fn add(&mut self, file: &str, size: u64) {
+        let Some(name) = Name::parse(file) else { return };
+        if file == name.data() {
+            self.data.insert(name, size);
+        } else {
+            self.manifests.insert(name);
+        }
+    }
+
+    /// Forgets the oldest manifest, its data, and all older data.
+    fn forget_oldest(&mut self) {
+        if let Some(oldest) = self.manifests.pop_first() {
+            self.data = self.data.split_off(&oldest);
+            self.data.remove(&oldest);
+        }
+    }
+}
+
 impl Listing {
     /// The newest backup.
     #[must_use]
@@ -123,39 +156,31 @@ impl Store {
     }
 
     /// Lists the names of the manifests, and the names and sizes of the data objects.
-    async fn names(&self) -> Result<(BTreeSet<Name>, BTreeMap<Name, u64>), Error> {
+    async fn names(&self) -> Result<Names, Error> {
         let prefix = (self.prefix != Path::default()).then_some(&self.prefix);
-        let (mut manifests, mut data) = (BTreeSet::new(), BTreeMap::new());
+        let mut names = Names::default();
         let mut objects = self.objects.list(prefix);
         while let Some(object) =
             objects.try_next().await.map_err(store("cannot list the backups"))?
         {
-            // Objects under a deeper prefix belong to another store.
-            let Some(file) =
+            let Some(parts) =
                 object.location.prefix_match(&self.prefix).map(|parts| parts.collect::<Vec<_>>())
             else {
                 continue;
             };
             // A bucket lists in order, and a backup's name starts with a digit. What follows may be
             // millions of segments.
-            if !self.is_local() && file.first().is_some_and(|it| it.as_ref() >= "a") {
+            if !self.is_local() && parts.first().is_some_and(|part| part.as_ref() >= "a") {
                 break;
             }
-            let [file] = file.as_slice() else { continue };
-            let file = file.as_ref();
-            match Name::parse(file) {
-                Some(name) if file == name.data() => drop(data.insert(name, object.size)),
-                Some(name) => drop(manifests.insert(name)),
-                None => {}
-            }
-            if manifests.len() > self.most
-                && let Some(oldest) = manifests.pop_first()
-            {
-                data = data.split_off(&oldest);
-                data.remove(&oldest);
+            // Objects under a deeper prefix belong to another store.
+            let [file] = parts.as_slice() else { continue };
+            names.add(file.as_ref(), object.size);
+            if names.manifests.len() > self.most {
+                names.forget_oldest();
             }
         }
-        Ok((manifests, data))
+        Ok(names)
     }
 
     /// Lists the backups, oldest first.
@@ -164,7 +189,7 @@ impl Store {
     /// When the store cannot be listed. An unreadable manifest only makes its backup count as
     /// damaged.
     pub async fn list(&self) -> Result<Listing, Error> {
-        let (manifests, mut data) = self.names().await?;
+        let Names { manifests, mut data } = self.names().await?;
         let mut listing = Listing::default();
         let read = |name: Name| async move {
             let manifest = self.manifest(&name).await;
@@ -200,7 +225,7 @@ impl Store {
 
     /// Finds the backup of a run.
     pub(crate) async fn find_run(&self, id: &str) -> Result<Option<Backup>, Error> {
-        let (manifests, data) = self.names().await?;
+        let Names { manifests, data } = self.names().await?;
         for name in manifests.into_iter().filter(|name| name.id == id) {
             let manifest = self.manifest(&name).await?;
             if data.get(&name) == Some(&manifest.bytes) {
@@ -254,25 +279,26 @@ impl Store {
     }
 
     /// The names and the sizes of the objects in a directory of the store, from the first whose
-    /// name sorts after `offset`. A store may ignore that.
+    /// name sorts after `offset`. A store may ignore the offset.
     pub(crate) fn objects_in(
         &self,
         dir: &str,
         offset: &str,
     ) -> BoxStream<'static, Result<(String, u64), Error>> {
-        let (path, dir, failed) =
-            (self.path(dir), dir.to_owned(), format!("cannot list {}", self.display_name(dir)));
+        let path = self.path(dir);
+        let failed = format!("cannot list {}", self.display_name(dir));
+        let dir = dir.to_owned();
         let objects = match offset {
             "" => self.objects.list(Some(&path)),
             _ => self.objects.list_with_offset(Some(&path), &self.path(offset)),
         };
-        let named = move |it: ObjectMeta| {
-            let parts = Vec::from_iter(it.location.prefix_match(&path)?);
+        let named = move |object: ObjectMeta| {
+            let parts = Vec::from_iter(object.location.prefix_match(&path)?);
             let [file] = parts.as_slice() else { return None };
-            Some((format!("{dir}/{}", file.as_ref()), it.size))
+            Some((format!("{dir}/{}", file.as_ref()), object.size))
         };
         let objects = objects.map_err(move |error| store(&failed)(error));
-        objects.try_filter_map(move |it| std::future::ready(Ok(named(it)))).boxed()
+        objects.try_filter_map(move |object| std::future::ready(Ok(named(object)))).boxed()
     }
 
     /// Reads a small object, such as a segment.
@@ -317,11 +343,12 @@ impl Store {
     ) {
         let entries = self.dir.iter().flat_map(|dir| std::fs::read_dir(dir.join(subdirectory)));
         for entry in entries.flatten().flatten() {
-            let is_old =
-                || entry.metadata().ok()?.modified().ok()?.elapsed().ok().filter(|it| *it > age);
+            let file_age = || entry.metadata().ok()?.modified().ok()?.elapsed().ok();
             let name = entry.file_name();
             let object = name.to_str().and_then(|name| name.split_once('#'));
-            if object.is_some_and(|(object, _)| is_own(object)) && is_old().is_some() {
+            if object.is_some_and(|(object, _)| is_own(object))
+                && file_age().is_some_and(|elapsed| elapsed > age)
+            {
                 let _ = std::fs::remove_file(entry.path());
             }
         }
@@ -349,9 +376,7 @@ impl Store {
         }
         Ok(staged)
     }
-}
 
-impl Store {
     /// Opens an object's own file, which stays readable if the object is removed. A bucket has none.
     pub(crate) async fn open_in_place(&self, file: &str) -> Result<Option<std::fs::File>, Error> {
         if self.dir.is_none() {

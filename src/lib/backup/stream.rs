@@ -1,4 +1,8 @@
 //! Reads and verifies the stream of a backup.
+//!
+//! One pass decrypts and decompresses the stream, as far as its first bytes call for that. It
+//! hashes the stored bytes for the manifest, and checks the database against the SHA-256 that etcd
+//! appends to a snapshot. `SpaceGuard` stops a writer when the free space runs out.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -174,7 +178,8 @@ pub async fn verify_up_to(
     let mut digest = TrailingDigest::new();
     let mut reader = open(keys.decrypt(&mut tee).await?).await.map_err(read_error)?;
     let mut buffer = vec![0_u8; BUFFER];
-    let (mut head, mut length) = (Vec::new(), 0_u64);
+    let mut head = Vec::new();
+    let mut length = 0_u64;
     loop {
         let read = reader.read(&mut buffer).await.map_err(read_error)?;
         let part = buffer.get(..read).unwrap_or_default();

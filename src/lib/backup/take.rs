@@ -1,4 +1,8 @@
 //! Takes a backup.
+//!
+//! [`take()`] checks that the member has the cluster's data, and streams its snapshot through
+//! compression and encryption into the store. It then reads the stored data back, and compares it
+//! with what etcd sent. The manifest is written last, so only a verified backup is ever listed.
 
 use std::path::Path;
 use std::time::Duration;

@@ -17,7 +17,7 @@ use etcd_operator_etcd::db::{Db, Writer, revision_of};
 use etcd_operator_undo::{Journal, Key, Query, Scope, candidates, churn_among, summarize};
 use prost::Message;
 
-use crate::kubernetes::{Fixes, Fixups};
+use crate::kubernetes::{DeletedDefinitions, Fixes, Fixups};
 use crate::question::{Answer, Keys, Question, Span};
 use crate::scan::Scan;
 
@@ -28,6 +28,7 @@ const MOST_DELETIONS: usize = 15_000;
 struct Output<'a> {
     writer: Writer,
     space: &'a dyn SpaceCheck,
+    /// The database's size at the last check of the free space.
     checked: u64,
 }
 
@@ -148,7 +149,11 @@ fn write_all(
     mut out: Output<'_>,
 ) -> Result<(), FoldError> {
     let compacted = answer.compacted;
-    let mut fixes = fixups.at(answer.last, keys.is_some());
+    let deleted = match keys {
+        Some(_) => DeletedDefinitions::ComeBack,
+        None => DeletedDefinitions::StayDeleted,
+    };
+    let mut fixes = fixups.at(answer.last, deleted);
     let oldest = answer.changes.first().map_or(i64::MAX, |change| change.revision);
     let mut kept = fold.at(answer.first).current(db, compacted)?.into_iter().peekable();
     let mut index = 0;
@@ -215,13 +220,14 @@ impl Output<'_> {
         Ok(self.writer.put(record.name, record.value)?)
     }
 
-    /// The fixes are its last revision.
+    /// Writes the fixes as the last revision, and marks the database as compacted at `compacted`.
     fn finish(self, fixes: Fixes, revision: i64, compacted: i64) -> Result<(), FoldError> {
         let mut out = self.writer;
         for (position, (key, value)) in (0..).zip(fixes.into_writes()) {
             let mut name = name_of(revision, position);
             name.extend(value.is_none().then_some(b't'));
-            // The last occurrence of a field wins.
+            // In protobuf the last occurrence of a field wins, so appending the head gives the old
+            // record its new revision.
             let head = RecordHead { key, revision, lease: 0 }.encode_to_vec();
             out.put(&name, &[value.unwrap_or_default(), head].concat())?;
         }

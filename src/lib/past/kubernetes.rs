@@ -1,4 +1,12 @@
 //! The little that the database of the past must know of Kubernetes's objects.
+//!
+//! A snapshot has no times, so [`renewal`] reads them from the Leases in it.
+//!
+//! Two kinds of objects would keep a temporary API server from showing the past. It would finish
+//! the deletion of a terminating CustomResourceDefinition (a *definition*), and an aggregated API,
+//! which it cannot use, would fail the discovery of clients. The first pass over the records notes
+//! their versions in [`Fixups`], which chooses the [`Fixes`]. The second pass gives those their
+//! records, and writes them as the database's last revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,7 +15,7 @@ use prost::Message;
 
 const DEFINITIONS: &[u8] = b"/apiextensions.k8s.io/customresourcedefinitions/";
 const API_SERVICES: &[u8] = b"/apiregistration.k8s.io/apiservices/";
-/// It gives the database a revision after all of the past.
+/// A key that is always written, so that the database has a revision after all of the past.
 const MARKER: &[u8] = b"etcd-operator/past";
 
 /// The path from a stored Lease to its `spec.renewTime`.
@@ -57,16 +65,45 @@ enum State {
     Deleted,
 }
 
-/// The histories of the objects that would keep a temporary API server from showing the past. It
-/// would finish the deletion of a CustomResourceDefinition, and it cannot use an aggregated API,
-/// which fails the discovery of clients.
-#[derive(Default)]
-pub(crate) struct Fixups(BTreeMap<Vec<u8>, Vec<(i64, State)>>);
+/// One write or deletion of an object.
+#[derive(Clone, Copy)]
+struct Version {
+    revision: i64,
+    state: State,
+}
 
-/// The writes that mend this: for each key the revision and the record to put back, or a deletion.
-pub(crate) struct Fixes(BTreeMap<Vec<u8>, Option<(i64, Vec<u8>)>>);
+/// What becomes of the definitions that were already deleted.
+#[derive(Clone, Copy)]
+pub(crate) enum DeletedDefinitions {
+    StayDeleted,
+    /// They come back, so that their objects can be read at earlier revisions.
+    ComeBack,
+}
+
+/// The versions of each definition and APIService by its key, oldest first.
+#[derive(Default)]
+pub(crate) struct Fixups(BTreeMap<Vec<u8>, Vec<Version>>);
+
+/// The writes of the database's last revision, by key.
+pub(crate) struct Fixes(BTreeMap<Vec<u8>, Fix>);
+
+enum Fix {
+    /// Writes an earlier version again. `record` is empty until [`Fixes::offer`] has seen it.
+    PutBack {
+        revision: i64,
+        record: Vec<u8>,
+    },
+    Delete,
+}
+
+impl Fix {
+    fn put_back(version: &Version) -> Self {
+        Self::PutBack { revision: version.revision, record: Vec::new() }
+    }
+}
 
 impl Fixups {
+    /// Notes a record of any key. A deletion has no value.
     pub(crate) fn note(&mut self, key: &[u8], revision: i64, value: Option<&[u8]>) {
         if has(key, DEFINITIONS) || has(key, API_SERVICES) {
             let state = match value {
@@ -74,69 +111,91 @@ impl Fixups {
                 Some(json) if has(json, br#""deletionTimestamp":""#) => State::Terminating,
                 Some(_) => State::Present,
             };
-            self.0.entry(key.to_owned()).or_default().push((revision, state));
+            self.0.entry(key.to_owned()).or_default().push(Version { revision, state });
         }
     }
 
     /// Each definition in its last version from before a deletion, or else in its first.
     pub(crate) fn definitions(&self) -> Fixes {
-        let fix = |(key, states): (&Vec<u8>, &Vec<(i64, State)>)| {
-            let present = states.iter().rfind(|(_, state)| *state == State::Present);
-            let (revision, _) =
-                present.or(states.first().filter(|(_, state)| *state != State::Deleted))?;
-            has(key, DEFINITIONS).then(|| (key.clone(), Some((*revision, Vec::new()))))
-        };
-        Fixes(self.0.iter().filter_map(fix).collect())
+        let mut fixes = BTreeMap::new();
+        for (key, versions) in self.0.iter().filter(|(key, _)| has(key, DEFINITIONS)) {
+            let first = versions.first().filter(|version| version.state != State::Deleted);
+            if let Some(version) = last_present(versions).or(first) {
+                fixes.insert(key.clone(), Fix::put_back(version));
+            }
+        }
+        Fixes(fixes)
     }
 
-    /// With `revive`, deleted definitions come back too, so that their objects can be read at
-    /// earlier revisions.
-    pub(crate) fn at(&self, revision: i64, revive: bool) -> Fixes {
-        let fix = |(key, mut states): (Vec<u8>, Vec<(i64, State)>)| {
-            states.retain(|(at, _)| *at <= revision);
-            let fix = match states.last()?.1 {
-                State::Deleted if !revive || has(&key, API_SERVICES) => return None,
-                _ if has(&key, API_SERVICES) => None,
-                State::Present => return None,
-                State::Terminating | State::Deleted => Some((
-                    states.iter().rfind(|(_, state)| *state == State::Present)?.0,
-                    Vec::new(),
-                )),
-            };
-            Some((key, fix))
-        };
-        Fixes(self.0.clone().into_iter().filter_map(fix).collect())
+    /// The fixes for a database that has all keys as they were at this revision.
+    pub(crate) fn at(&self, revision: i64, deleted: DeletedDefinitions) -> Fixes {
+        let mut fixes = BTreeMap::new();
+        for (key, versions) in &self.0 {
+            let mut versions = versions.clone();
+            versions.retain(|version| version.revision <= revision);
+            if let Some(fix) = fix_of(key, &versions, deleted) {
+                fixes.insert(key.clone(), fix);
+            }
+        }
+        Fixes(fixes)
     }
+}
+
+/// An APIService is deleted, and a definition goes back to its version from before its deletion.
+fn fix_of(key: &[u8], versions: &[Version], deleted: DeletedDefinitions) -> Option<Fix> {
+    let state = versions.last()?.state;
+    if has(key, API_SERVICES) {
+        return (state != State::Deleted).then_some(Fix::Delete);
+    }
+    match (state, deleted) {
+        (State::Present, _) | (State::Deleted, DeletedDefinitions::StayDeleted) => None,
+        (State::Terminating, _) | (State::Deleted, DeletedDefinitions::ComeBack) => {
+            last_present(versions).map(Fix::put_back)
+        }
+    }
+}
+
+fn last_present(versions: &[Version]) -> Option<&Version> {
+    versions.iter().rfind(|version| version.state == State::Present)
 }
 
 impl Fixes {
     /// Takes a record if it is one to put back.
     pub(crate) fn offer(&mut self, key: &[u8], revision: i64, record: &[u8]) {
-        if let Some(Some((_, kept))) = self
-            .0
-            .get_mut(key)
-            .filter(|wanted| wanted.as_ref().is_some_and(|version| version.0 == revision))
+        if let Some(Fix::PutBack { revision: wanted, record: kept }) = self.0.get_mut(key)
+            && *wanted == revision
         {
             record.clone_into(kept);
         }
     }
 
-    /// Keeps the definitions of these keys, and deletes the keys.
+    /// Keeps only the definitions that these keys need, and deletes the keys. A key that is itself
+    /// such a definition is not deleted.
     pub(crate) fn only_for(mut self, keys: BTreeSet<Vec<u8>>) -> Self {
         self.0.retain(|definition, _| {
-            let name = String::from_utf8_lossy(
-                definition.rsplit(|byte| *byte == b'/').next().unwrap_or_default(),
-            );
-            let dir = name.split_once('.').map(|(plural, group)| format!("/{group}/{plural}/"));
-            dir.is_some_and(|dir| keys.iter().any(|key| has(key, dir.as_bytes())))
+            directory_of_objects(definition)
+                .is_some_and(|dir| keys.iter().any(|key| has(key, dir.as_bytes())))
         });
-        keys.into_iter().for_each(|key| _ = self.0.entry(key).or_default());
+        for key in keys {
+            self.0.entry(key).or_insert(Fix::Delete);
+        }
         self
     }
 
     /// Each key with its record, or with none if it is deleted.
     pub(crate) fn into_writes(self) -> impl Iterator<Item = (Vec<u8>, Option<Vec<u8>>)> {
-        let fixes = self.0.into_iter().map(|(key, fix)| (key, fix.map(|(_, record)| record)));
+        let fixes = self.0.into_iter().map(|(key, fix)| match fix {
+            Fix::PutBack { record, .. } => (key, Some(record)),
+            Fix::Delete => (key, None),
+        });
         fixes.chain([(MARKER.to_owned(), Some(Vec::new()))])
     }
+}
+
+/// Turns a definition's key, which ends in `PLURAL.GROUP`, into the `/GROUP/PLURAL/` of its objects.
+fn directory_of_objects(definition: &[u8]) -> Option<String> {
+    let name = definition.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let name = String::from_utf8_lossy(name);
+    let (plural, group) = name.split_once('.')?;
+    Some(format!("/{group}/{plural}/"))
 }

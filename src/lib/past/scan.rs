@@ -1,4 +1,8 @@
 //! The first pass over all records. It relates times to revisions, and collects what a question needs.
+//!
+//! A record from a segment has the time at which it was received. A record from the snapshot gets
+//! the time of the last Lease renewal before it. From these times the pass builds a clock with at
+//! most one entry for each second, which never goes back.
 
 use std::cmp::Ordering;
 use std::ops::RangeInclusive;
@@ -21,6 +25,7 @@ const FIELDS: [Field; 3] = [Field::Key, Field::Version, Field::Value];
 pub(crate) struct Scan {
     /// The revision before which there is no history.
     pub(crate) compacted: i64,
+    /// The last revision that is read.
     end: i64,
     /// The changes of the object that the question is about.
     pub(crate) changes: Vec<Change>,
@@ -32,7 +37,7 @@ pub(crate) struct Scan {
 }
 
 impl Scan {
-    /// A journal gets each record too.
+    /// Reads all records of the fold, and passes each on to the journal, if there is one.
     pub(crate) fn of(
         fold: &Fold<'_>,
         db: &Db,
@@ -96,7 +101,7 @@ impl Scan {
         }
     }
 
-    /// The revisions of the question's span. It may have none.
+    /// The revisions of the question's span. The range is empty if nothing was written in it.
     pub(crate) fn span(&self) -> RangeInclusive<i64> {
         self.first_in_span.unwrap_or(i64::MAX)..=self.last_in_span
     }

@@ -27,44 +27,51 @@ pub async fn write_past(
     out: &Path,
     space: &DiskReserve,
 ) -> Result<Answer, Error> {
-    despite_merges(|| async move {
-        let mut failure = Error::Config("no snapshot leads to that moment".into());
-        let catalog = Catalog::of(store).await?;
-        let (end, chains) = locate(store, &catalog, question).await?;
-        let former_history = former_history(&catalog, &end);
-        if question.moment() == Moment::Latest && former_history.is_none() {
-            check_late_snapshot(store, &catalog, &end.window, out, space).await?;
-        }
-        let mut all = chains.into_iter().peekable();
-        while let Some(chain) = all.next() {
-            let written = async {
-                let staged = chain.stage(store, out, space).await?;
-                let question = question.clone().at(Moment::Revision(staged.revision()));
-                write_database(staged, question, out).await
-            };
-            match written.await {
-                Ok(answer) => {
-                    return Ok(Answer {
-                        has_older: all.peek().is_some(),
-                        former_history,
-                        ..answer
-                    });
-                }
-                Err(error @ FoldError::Base(_)) => failure = error.into(),
-                Err(FoldError::Other(error)) => return Err(error),
-            }
-        }
-        Err(failure)
-    })
-    .await
+    despite_merges(|| list_and_write(store, question, out, space)).await
 }
 
-/// The end of the window that has the answer, and the chains from which it can be read, shortest first.
-async fn locate(
+/// One attempt, with its own listing of the store. If a snapshot is unusable, the next older one is
+/// tried.
+async fn list_and_write(
     store: &Store,
-    catalog: &Catalog,
     question: &Question,
-) -> Result<(End, Vec<Chain>), Error> {
+    out: &Path,
+    space: &DiskReserve,
+) -> Result<Answer, Error> {
+    let catalog = Catalog::of(store).await?;
+    let Location { end, chains } = locate(store, &catalog, question).await?;
+    let former_history = former_history(&catalog, &end);
+    if question.moment() == Moment::Latest && former_history.is_none() {
+        check_late_snapshot(store, &catalog, &end.window, out, space).await?;
+    }
+    let mut failure = Error::Config("no snapshot leads to that moment".into());
+    let mut chains = chains.into_iter().peekable();
+    while let Some(chain) = chains.next() {
+        let written = async {
+            let staged = chain.stage(store, out, space).await?;
+            let question = question.clone().at(Moment::Revision(staged.revision()));
+            write_database(staged, question, out).await
+        };
+        match written.await {
+            Ok(answer) => {
+                return Ok(Answer { has_older: chains.peek().is_some(), former_history, ..answer });
+            }
+            Err(error @ FoldError::Base(_)) => failure = error.into(),
+            Err(FoldError::Other(error)) => return Err(error),
+        }
+    }
+    Err(failure)
+}
+
+/// Where a backup has the answer to a question.
+struct Location {
+    /// The end of the window that has the answer.
+    end: End,
+    /// The chains from which the answer can be read, shortest first.
+    chains: Vec<Chain>,
+}
+
+async fn locate(store: &Store, catalog: &Catalog, question: &Question) -> Result<Location, Error> {
     let mut end = end_of_window_with(catalog, question.moment())?;
     let oldest = Moment::Revision(0);
     let since = match question {
@@ -72,7 +79,7 @@ async fn locate(
         | Question::Undo(_, Span::At(moment))
         | Question::Summary(_, Span::At(moment), _) => {
             let chains = catalog.chains_in(&end.window, *moment);
-            return Ok((end, chains));
+            return Ok(Location { end, chains });
         }
         Question::Changes(_)
         | Question::Deletion(_)
@@ -81,8 +88,8 @@ async fn locate(
         | Question::Summary(_, Span::Between(since, _), _) => *since,
         Question::Undo(query, Span::Last { from_oldest }) => {
             match find_last_deletion(store, catalog, query).await? {
-                Some((its_end, revision)) => {
-                    end = its_end;
+                Some(LastDeletion { window_end, revision }) => {
+                    end = window_end;
                     if *from_oldest { oldest } else { Moment::Revision(revision) }
                 }
                 None => oldest,
@@ -91,7 +98,7 @@ async fn locate(
     };
     // A deletion that begins in a span may end after it, so the window is read to its end.
     let chains = reaching_back_to(since, catalog.chains_to_end(&end));
-    Ok((end, chains))
+    Ok(Location { end, chains })
 }
 
 fn end_of_window_with(catalog: &Catalog, moment: Moment) -> Result<End, Error> {
@@ -138,13 +145,18 @@ fn former_history(catalog: &Catalog, end: &End) -> Option<FormerHistory> {
     })
 }
 
-/// The end of the newest window in which something that may match was deleted, and the revision of
-/// that deletion. The search crosses gaps, but no restore.
+struct LastDeletion {
+    /// The end of the window that has the deletion.
+    window_end: End,
+    revision: i64,
+}
+
+/// Finds the last deletion that may match the query. The search crosses gaps, but no restore.
 async fn find_last_deletion(
     store: &Store,
     catalog: &Catalog,
     query: &Query,
-) -> Result<Option<(End, i64)>, Error> {
+) -> Result<Option<LastDeletion>, Error> {
     let mut searched_from = i64::MAX;
     for end in catalog.ends() {
         // A chain covers several windows if only a pause or a step of the clock separates them.
@@ -157,7 +169,7 @@ async fn find_last_deletion(
             break;
         }
         if let Some(revision) = last_deletion(store, &longest, query).await? {
-            return Ok(Some((end, revision)));
+            return Ok(Some(LastDeletion { window_end: end, revision }));
         }
         searched_from = longest.snapshot.manifest.revision;
     }

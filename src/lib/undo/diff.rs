@@ -1,4 +1,7 @@
 //! The differences between two versions of an object.
+//!
+//! Both versions are walked as JSON, objects by key and arrays by index. Each place where they
+//! differ becomes a [`Field`] with its path, which can be printed or redacted.
 
 use std::collections::BTreeSet;
 use std::fmt;

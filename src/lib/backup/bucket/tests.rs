@@ -67,7 +67,8 @@ async fn objects_are_encrypted_as_asked_and_deleted_one_by_one() {
     let _ = rustls::crypto::ring::default_provider().install_default();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let request = async || {
-        let (mut socket, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+        let mut socket = listener.accept().await.unwrap().0;
+        let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             head.push(socket.read_u8().await.unwrap());
         }

@@ -82,9 +82,16 @@ pub struct Staged {
     segments: Vec<Part>,
     /// The chain's last revision. With a `cut`, it rises as segments are added.
     revision: i64,
-    /// The time at which it ends, and the highest revision that this can be.
-    cut: Option<(Timestamp, i64)>,
+    cut: Option<StagedCut>,
     keys: Identities,
+}
+
+/// The time at which a staged chain ends.
+#[derive(Clone, Copy)]
+struct StagedCut {
+    time: Timestamp,
+    /// The highest revision that can have been reached by then.
+    most: i64,
 }
 
 /// A plain snapshot of one revision.
@@ -274,7 +281,7 @@ impl Staged {
             space: DiskReserve { dir, ..space.clone() },
             segments: Vec::new(),
             revision: cut.map_or(revision, |cut| cut.least),
-            cut: cut.map(|cut| (cut.time, revision)),
+            cut: cut.map(|cut| StagedCut { time: cut.time, most: revision }),
             keys: keys.clone(),
         })
     }
@@ -367,8 +374,8 @@ impl Staged {
     /// the last revision that was received by then.
     fn push(&mut self, part: Part) -> Result<(), Error> {
         let segment = &part.segment;
-        if let Some((time, most)) =
-            self.cut.filter(|(time, _)| (segment.from..segment.until).contains(time))
+        if let Some(StagedCut { time, most }) =
+            self.cut.filter(|cut| (segment.from..segment.until).contains(&cut.time))
         {
             part.read::<Error>(&self.keys, |entry| {
                 if entry.time <= time.as_millis() {

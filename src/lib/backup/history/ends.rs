@@ -143,23 +143,12 @@ impl Catalog {
             Some(other) if *other == own && is_recorded => trace.revision > window.last,
             Some(_) | None => trace.time >= window.until,
         };
-        // A snapshot without a manifest is no sign of loss if it began near the window's end: it is
-        // still being written, or was interrupted together with the recorder. A manual snapshot is
-        // the exception, because it may be the only file of a new history.
-        let is_routine = |name: &Name| {
-            is_recorded
-                && !name.id.starts_with(MANUAL_RUN)
-                && !is_step(begun_by(name), window.until)
-        };
         // Among periodic backups, one without a manifest has failed or is being written.
         let is_continuous = !self.segments.is_empty();
-        let unfinished = self
-            .unfinished
-            .iter()
-            .filter(|name| is_continuous && !is_routine(name))
-            .map(trace_of_unfinished);
+        let is_routine = |name: &Name| is_recorded && is_automatic_near_end(name, window);
+        let unfinished = self.unfinished.iter().filter(|name| is_continuous && !is_routine(name));
         self.traces_of_snapshots()
-            .chain(unfinished)
+            .chain(unfinished.map(trace_of_unfinished))
             .chain(self.traces_of_segments())
             .filter(is_newer)
             .collect()
@@ -193,6 +182,13 @@ impl Catalog {
             ),
         })
     }
+}
+
+/// A snapshot without a manifest is no sign of loss if it began near the window's end: it is still
+/// being written, or was interrupted together with the recorder. A manual snapshot is the exception,
+/// because it may be the only file of a new history.
+fn is_automatic_near_end(name: &Name, window: &Window) -> bool {
+    !name.id.starts_with(MANUAL_RUN) && !is_step(begun_by(name), window.until)
 }
 
 fn trace_of_unfinished(name: &Name) -> Trace {

@@ -40,6 +40,9 @@ const PUT_NAME_BYTES: usize = 17;
 /// record its keys would never expire.
 const UNKNOWN_TTL: i64 = 3600;
 
+/// The records of a small bbolt bucket, by name.
+type BucketContent = BTreeMap<Vec<u8>, Vec<u8>>;
+
 /// Why a fold has failed.
 #[derive(Debug, thiserror::Error)]
 pub enum FoldError {
@@ -142,7 +145,7 @@ impl Fold<'_> {
     /// # Errors
     /// When the snapshot is damaged.
     pub fn compacted(&self) -> Result<i64, FoldError> {
-        let meta = copy(&Db::open(self.base)?, META)?;
+        let meta = read_bucket(&Db::open(self.base)?, META)?;
         let revisions = COMPACTIONS.iter().filter_map(|key| meta.get(*key));
         Ok(revisions.map(|name| revision_of(name)).max().unwrap_or(0))
     }
@@ -151,13 +154,10 @@ impl Fold<'_> {
     pub(super) fn digests(&self) -> Result<Vec<(i64, u64)>, FoldError> {
         let db = Db::open(self.base)?;
         let compacted = self.compacted()?;
-        let mut kept = self.current(&db, compacted)?.into_iter().peekable();
+        let kept = self.current(&db, compacted)?;
         let mut all = Vec::new();
-        let mut index = 0;
-        self.records(&db, compacted, &mut |record| {
-            index += 1;
-            let is_kept = kept.next_if_eq(&index).is_some();
-            if is_kept && !record.is_deletion() && !record.value.is_empty() {
+        self.records_at(&db, compacted, kept, &mut |record| {
+            if !record.is_deletion() && !record.value.is_empty() {
                 let hash = BuildHasherDefault::<DefaultHasher>::new().hash_one(record.value);
                 all.push((revision_of(record.name), hash));
             }
@@ -174,51 +174,44 @@ impl Fold<'_> {
     ) -> Result<(u64, String), FoldError> {
         let db = Db::open(self.base)?;
         let compacted = self.compacted()?;
-        let mut meta = copy(&db, META)?;
+        let mut meta = read_bucket(&db, META)?;
         if compacted > self.revision {
             return Err(FoldError::Base(format!("was compacted at revision {compacted}")));
         }
         meta.extend(COMPACTIONS.map(|key| (key.to_owned(), name_of(self.revision, 0))));
 
-        let mut kept = self.current(&db, compacted)?.into_iter().peekable();
+        let kept = self.current(&db, compacted)?;
         let mut out = Writer::new(out)?;
-        let mut leases = copy(&db, LEASES)?;
-        let mut index = 0;
+        let mut leases = read_bucket(&db, LEASES)?;
         let mut checked = 0;
-        self.records(&db, compacted, &mut |record| {
-            index += 1;
-            if kept.next_if_eq(&index).is_none() {
-                return Ok(());
-            }
+        self.records_at(&db, compacted, kept, &mut |record| {
             if out.bytes() >= checked + CHECK_EVERY_BYTES {
                 space.check(0).map_err(Error::NoSpace)?;
                 checked = out.bytes();
             }
-            let RecordHead { key, lease: id, .. } = record.head()?;
-            if record.is_deletion() {
-                return Ok(out.put(
-                    record.name,
-                    &RecordHead { key, revision: 0, lease: 0 }.encode_to_vec(),
-                )?);
-            }
-            if id != 0 {
-                let known = record.leases.iter().find(|lease| lease.id == id).copied();
-                let lease = || known.unwrap_or(Lease { id, ttl: UNKNOWN_TTL }).encode_to_vec();
-                leases.entry(id.to_be_bytes().into()).or_insert_with(lease);
-            }
-            Ok(out.put(record.name, record.value)?)
+            write_record(&mut out, &record, &mut leases)
         })?;
         out.end_bucket(KEYS)?;
-        for (bucket, records) in [(META, meta), (LEASES, leases)] {
-            records.iter().try_for_each(|(name, value)| out.put(name, value))?;
-            out.end_bucket(bucket)?;
-        }
-        for bucket in db.buckets()?.iter().filter(|name| ![KEYS, META, LEASES].contains(&&***name))
-        {
-            db.records::<FoldError>(bucket, |name, value| Ok(out.put(name, value)?))?;
-            out.end_bucket(bucket)?;
-        }
+        write_bucket(&mut out, META, &meta)?;
+        write_bucket(&mut out, LEASES, &leases)?;
+        copy_other_buckets(&mut out, &db)?;
         Ok(out.finish()?)
+    }
+
+    /// Visits the records at the positions that [`Self::current`] has returned.
+    fn records_at(
+        &self,
+        db: &Db,
+        compacted: i64,
+        positions: Vec<u32>,
+        visit: &mut dyn FnMut(Record<'_>) -> Result<(), FoldError>,
+    ) -> Result<(), FoldError> {
+        let mut positions = positions.into_iter().peekable();
+        let mut position = 0;
+        self.records(db, compacted, &mut |record| {
+            position += 1;
+            if positions.next_if_eq(&position).is_some() { visit(record) } else { Ok(()) }
+        })
     }
 
     /// The positions of the records to keep, counted from 1 and in order.
@@ -338,7 +331,46 @@ impl Fold<'_> {
     }
 }
 
-fn copy(db: &Db, bucket: &[u8]) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, DbError> {
+/// Writes a record of the bucket `key`, and adds its lease to `leases` unless that is there.
+fn write_record(
+    out: &mut Writer,
+    record: &Record<'_>,
+    leases: &mut BucketContent,
+) -> Result<(), FoldError> {
+    let RecordHead { key, lease: id, .. } = record.head()?;
+    if record.is_deletion() {
+        // A watch reports a deletion with its revision, but etcd stores only its key.
+        let tombstone = RecordHead { key, revision: 0, lease: 0 };
+        return Ok(out.put(record.name, &tombstone.encode_to_vec())?);
+    }
+    if id != 0 {
+        let known = record.leases.iter().find(|lease| lease.id == id).copied();
+        let lease = || known.unwrap_or(Lease { id, ttl: UNKNOWN_TTL }).encode_to_vec();
+        leases.entry(id.to_be_bytes().into()).or_insert_with(lease);
+    }
+    Ok(out.put(record.name, record.value)?)
+}
+
+fn write_bucket(out: &mut Writer, bucket: &[u8], content: &BucketContent) -> Result<(), FoldError> {
+    for (name, value) in content {
+        out.put(name, value)?;
+    }
+    out.end_bucket(bucket)?;
+    Ok(())
+}
+
+/// Copies the buckets that a fold does not change, such as those of the members and the users.
+fn copy_other_buckets(out: &mut Writer, db: &Db) -> Result<(), FoldError> {
+    for bucket in db.buckets()? {
+        if ![KEYS, META, LEASES].contains(&bucket.as_slice()) {
+            db.records::<FoldError>(&bucket, |name, value| Ok(out.put(name, value)?))?;
+            out.end_bucket(&bucket)?;
+        }
+    }
+    Ok(())
+}
+
+fn read_bucket(db: &Db, bucket: &[u8]) -> Result<BucketContent, DbError> {
     let mut all = BTreeMap::new();
     db.records::<DbError>(bucket, |name, value| {
         all.insert(name.to_owned(), value.to_owned());

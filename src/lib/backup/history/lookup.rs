@@ -28,6 +28,14 @@ use crate::store::{Backup, Store};
 const OUTLASTED: Duration = Duration::from_secs(900);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What the names of a window's segments tell about one time.
+struct KnownAt<'a> {
+    /// A revision that had certainly been reached by then.
+    least: i64,
+    /// The segments that were open then. Only their content tells the exact revision.
+    open: Vec<&'a Segment>,
+}
+
 impl Catalog {
     /// The newest window with this moment.
     ///
@@ -86,28 +94,7 @@ impl Catalog {
                 .unwrap_or_default()
         };
         if cluster(other) == cluster(chosen) {
-            if history_in(&other.tag) != history_in(&chosen.tag)
-                && !matches!(moment, Moment::Revision(_))
-            {
-                return Err(Error::Config(format!(
-                    "two histories were recorded here at the same time, by two etcds with one ID or \
-                     after the clock was set back: {}, and {}. Name a revision; for the end of the \
-                     second, pass --to {}",
-                    other.describe(zone),
-                    chosen.describe(zone),
-                    chosen.last
-                )));
-            }
-            let precedes = other.last <= chosen.first && other.first < chosen.last;
-            if precedes && matches!(moment, Moment::Time(_)) {
-                return Err(Error::Config(format!(
-                    "the recorder's clock was set back, and showed that time twice: in {}, and in \
-                     {}; name a revision instead",
-                    other.describe(zone),
-                    chosen.describe(zone)
-                )));
-            }
-            return Ok(());
+            return check_unambiguous_in_cluster(moment, chosen, other, zone);
         }
         // A cluster that was restored from this store onto other machines records into it too.
         // After a restore in place, a clock that was set back looks the same until it catches up.
@@ -158,7 +145,7 @@ impl Catalog {
     }
 
     fn chains_to_time(&self, window: &Window, time: Timestamp) -> Vec<Chain> {
-        let (least, open) = self.known_at(window, time);
+        let KnownAt { least, open } = self.known_at(window, time);
         let most = open.iter().map(|segment| segment.last).fold(least, i64::max).min(window.last);
         let mut chains = self.chains_to_revision(&window.tag, most);
         chains.retain(|chain| chain.snapshot.manifest.revision <= least);
@@ -240,8 +227,7 @@ impl Catalog {
         found
     }
 
-    /// A revision that had been reached by this time, and the segments that were open then.
-    fn known_at(&self, window: &Window, time: Timestamp) -> (i64, Vec<&Segment>) {
+    fn known_at(&self, window: &Window, time: Timestamp) -> KnownAt<'_> {
         let overlaps =
             |segment: &&Segment| segment.last >= window.first && segment.after <= window.last;
         // The segments of another timed run may have the same times, by another clock.
@@ -251,11 +237,38 @@ impl Catalog {
         let started =
             own.flat_map(|run| run.parts).filter(overlaps).filter(|segment| segment.from <= time);
         let (closed, open): (Vec<_>, Vec<_>) = started.partition(|segment| segment.until <= time);
-        (
-            closed.iter().map(|segment| segment.last).fold(window.first, i64::max).min(window.last),
-            open,
-        )
+        let last_closed = closed.iter().map(|segment| segment.last).fold(window.first, i64::max);
+        KnownAt { least: last_closed.min(window.last), open }
     }
+}
+
+/// Fails if a moment may mean either of two windows of one cluster that have the same times.
+fn check_unambiguous_in_cluster(
+    moment: Moment,
+    chosen: &Window,
+    other: &Window,
+    zone: &TimeZone,
+) -> Result<(), Error> {
+    if history_in(&other.tag) != history_in(&chosen.tag) && !matches!(moment, Moment::Revision(_)) {
+        return Err(Error::Config(format!(
+            "two histories were recorded here at the same time, by two etcds with one ID or \
+             after the clock was set back: {}, and {}. Name a revision; for the end of the \
+             second, pass --to {}",
+            other.describe(zone),
+            chosen.describe(zone),
+            chosen.last
+        )));
+    }
+    let precedes = other.last <= chosen.first && other.first < chosen.last;
+    if precedes && matches!(moment, Moment::Time(_)) {
+        return Err(Error::Config(format!(
+            "the recorder's clock was set back, and showed that time twice: in {}, and in \
+             {}; name a revision instead",
+            other.describe(zone),
+            chosen.describe(zone)
+        )));
+    }
+    Ok(())
 }
 
 /// Waits until the store's last moment is of this lineage, which may be only seconds old.

@@ -41,6 +41,38 @@ struct Rule {
     largest_sum: u64,
 }
 
+/// A minute or an hour of the recorder's clock.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Period {
+    /// The number of such periods since 1970.
+    number: u64,
+    length: Duration,
+}
+
+/// Segments of one period that are small enough together to be merged.
+struct Group<'a> {
+    bytes: u64,
+    segments: Vec<&'a Segment>,
+}
+
+/// A segment to write, and the segments that it replaces.
+struct Merge {
+    merged: Segment,
+    parts: Vec<Segment>,
+}
+
+impl Rule {
+    /// The longest period around `time` that is over. A period after `now` counts as over too,
+    /// because the clock was set back since.
+    fn finished_period(&self, time: Timestamp, now: Timestamp) -> Option<Period> {
+        self.periods.iter().find_map(|&length| {
+            let number_at = |at: Timestamp| at.as_millis() / 1000 / length.as_secs();
+            let number = number_at(time);
+            (number != number_at(now)).then_some(Period { number, length })
+        })
+    }
+}
+
 impl Recorder<'_> {
     /// Merges the tag's segments that are due. Stops when the store refuses a deletion, because
     /// merges would then only add objects.
@@ -57,15 +89,17 @@ impl Recorder<'_> {
                 .segments_of(tag)
                 .filter(|segment| copy.can_read(segment) && !damaged.contains(segment));
             let mut all = merges(catalog, tag, readable, &rule, (self.clock)());
-            let is_planned = |segment: &Segment| all.iter().any(|(merged, _)| merged == segment);
+            // A merge whose result was damaged is not tried again. So its mark stays for as long as
+            // the merge is planned, although the result was removed.
+            let is_planned = |segment: &Segment| all.iter().any(|merge| merge.merged == *segment);
             copy.damaged.retain(|segment| {
                 copy.catalog.segments.contains_key(segment) || is_planned(segment)
             });
-            all.retain(|(merged, _)| !copy.damaged.contains(merged));
+            all.retain(|merge| !copy.damaged.contains(&merge.merged));
             all
         });
         let mut result = Ok(());
-        for (merged, parts) in all {
+        for Merge { merged, parts } in all {
             if self.state.refuses_deletions() {
                 break;
             }
@@ -180,39 +214,38 @@ fn cannot_compress(error: std::io::Error) -> Error {
     from_io("cannot compress a segment", &error)
 }
 
-/// The segments to write, each with those that it replaces, oldest first.
+/// The merges that are due among these segments, oldest first.
 fn merges<'a>(
     catalog: &'a Catalog,
     tag: &str,
     segments: impl Iterator<Item = &'a Segment>,
     rule: &Rule,
     now: Timestamp,
-) -> Vec<(Segment, Vec<Segment>)> {
+) -> Vec<Merge> {
     let mut snapshots =
         Vec::from_iter(catalog.backups_of(tag).map(|backup| backup.manifest.revision));
     snapshots.sort_unstable();
-    let mut periods = BTreeMap::<_, Vec<(u64, Vec<&Segment>)>>::new();
+    let mut periods = BTreeMap::<_, Vec<Group<'_>>>::new();
     for segment in segments {
         let size = catalog.segments.get(segment).copied().unwrap_or_default();
-        let passed = rule.periods.iter().find_map(|length| {
-            let number = |time: Timestamp| time.as_millis() / 1000 / length.as_secs();
-            // A later period has passed too, if the clock was set back since.
-            Some((number(segment.until), length)).filter(|(own, _)| *own != number(now))
-        });
-        let Some(period) = passed.filter(|_| size <= rule.largest_part) else { continue };
+        if size > rule.largest_part {
+            continue;
+        }
+        let Some(period) = rule.finished_period(segment.until, now) else { continue };
         // No merge spans a snapshot, because the segments before a snapshot are pruned earlier than
         // the segments after it.
         let snapshot = snapshots.partition_point(|revision| *revision < segment.last);
         let groups = periods.entry((snapshot, period)).or_default();
-        match groups.last_mut().filter(|(bytes, _)| bytes + size <= rule.largest_sum) {
-            Some((bytes, group)) => {
-                *bytes += size;
-                group.push(segment);
+        match groups.last_mut().filter(|group| group.bytes + size <= rule.largest_sum) {
+            Some(group) => {
+                group.bytes += size;
+                group.segments.push(segment);
             }
-            None => groups.push((size, vec![segment])),
+            None => groups.push(Group { bytes: size, segments: vec![segment] }),
         }
     }
-    let runs = periods.into_values().flatten().flat_map(|(_, group)| timed_runs(group));
+    let runs = periods.into_values().flatten().flat_map(|group| timed_runs(group.segments));
     let runs = runs.filter(|run| run.parts.len() > 1);
-    runs.map(|run| (run.whole, run.parts.into_iter().cloned().collect())).collect()
+    runs.map(|run| Merge { merged: run.whole, parts: run.parts.into_iter().cloned().collect() })
+        .collect()
 }

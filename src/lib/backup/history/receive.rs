@@ -1,4 +1,9 @@
 //! Receives the revisions of a watch, and groups them into segments.
+//!
+//! One segment is open at a time. After each interval, a linearizable read tells etcd's revision.
+//! Once the watch has reached that revision, the segment is closed and queued for the upload,
+//! unless an earlier one is still queued. A segment is also closed when it is full, or when the
+//! clock steps. If the queue overflows, the watch ends.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;

@@ -15,7 +15,7 @@ use super::listing::offset;
 use super::notice::Notice;
 use super::segment::Segment;
 use super::source::Source;
-use super::state::State;
+use super::state::{Role, State};
 use super::tag::{family, history_in, tag};
 use super::tail::{Detail, Tail};
 use crate::encryption::Cipher;
@@ -98,7 +98,8 @@ impl Recorder<'_> {
     pub(super) async fn put(&self, segment: &Segment, bytes: Vec<u8>) -> Result<(), Error> {
         let size = bytes.len() as u64;
         self.store.put(&segment.name(), bytes).await?;
-        self.state.wrote(segment, size, (self.is_standby)());
+        let role = if (self.is_standby)() { Role::Standby } else { Role::Active };
+        self.state.wrote(segment, size, role);
         Ok(())
     }
 }

@@ -247,7 +247,8 @@ pub fn verify(segment: &Segment, stored: Bytes, keys: &Identities) -> Result<(),
 }
 
 fn message<M: Message + Default>(input: &mut impl Read, hasher: &mut Sha256) -> io::Result<M> {
-    let (mut prefix, mut bytes) = ([0; 4], Vec::new());
+    let mut prefix = [0; 4];
+    let mut bytes = Vec::new();
     input.read_exact(&mut prefix)?;
     let length = u32::from_be_bytes(prefix);
     // The buffer grows with the data, so a wrong length allocates nothing.

@@ -15,7 +15,7 @@ use etcd_operator_types::Timestamp;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use self::snapshots::Snapshots;
+use self::snapshots::{Coverage, Snapshots};
 pub use self::snapshots::{SNAPSHOTS, SnapshotSpace};
 use super::budget::{Budget, Room, Shortage};
 use super::catalog::Catalog;
@@ -42,6 +42,15 @@ pub struct State {
     /// Held while the store is listed or pruned.
     pub(super) turn: tokio::sync::Mutex<()>,
     pub(super) cipher: OnceLock<Cipher>,
+}
+
+/// A recorder's part in a store that it may share with another recorder.
+#[derive(Clone, Copy)]
+pub(super) enum Role {
+    /// It stores all changes, and lists and prunes the store.
+    Active,
+    /// It stores only what the active recorder has missed.
+    Standby,
 }
 
 /// The objects of a copy.
@@ -101,8 +110,7 @@ struct Known {
 /// A listing that is in progress.
 pub(super) struct Listing<'a> {
     state: &'a State,
-    /// Whether it will show every snapshot that was written.
-    is_complete: bool,
+    coverage: Coverage,
 }
 
 impl State {
@@ -158,7 +166,9 @@ impl State {
     pub(super) fn begin_listing(&self) -> Listing<'_> {
         let mut known = self.known();
         known.stored_meanwhile = Some(Vec::new());
-        Listing { state: self, is_complete: !known.snapshots.is_writing() }
+        let coverage =
+            if known.snapshots.is_writing() { Coverage::MayMissNewest } else { Coverage::Complete };
+        Listing { state: self, coverage }
     }
 
     /// Forgets the catalog, because this recorder is the standby. The active recorder lists and
@@ -172,7 +182,7 @@ impl State {
     }
 
     /// Adds a segment that the recorder has stored.
-    pub(super) fn wrote(&self, segment: &Segment, bytes: u64, is_standby: bool) {
+    pub(super) fn wrote(&self, segment: &Segment, bytes: u64, role: Role) {
         let mut known = self.known();
         if segment.is_encrypted {
             known.copy.readable.retain(|_, written| written.elapsed() < MERGED_WITHIN);
@@ -182,9 +192,13 @@ impl State {
         if known.is_listed {
             known.copy.catalog.segments.insert(segment.clone(), bytes);
         }
-        // Start the upkeep if a snapshot has become due, or if the role has changed: a recorder
-        // that has become active needs a listing, and a new standby must drop its own.
-        if known.snapshots.count_changes(bytes) || known.is_listed == is_standby {
+        // A recorder that has become active needs a listing, and a new standby must drop its own.
+        let has_changed_role = match role {
+            Role::Active => !known.is_listed,
+            Role::Standby => known.is_listed,
+        };
+        let is_snapshot_due = known.snapshots.count_changes(bytes);
+        if is_snapshot_due || has_changed_role {
             self.due.notify_one();
         }
     }
@@ -303,7 +317,7 @@ impl Listing<'_> {
     }
 
     fn replace(&self, known: &mut Known, own: Catalog) {
-        known.snapshots.listed(&own, self.is_complete);
+        known.snapshots.listed(&own, self.coverage);
         known.copy.catalog = own;
         known.is_listed = true;
     }

@@ -53,6 +53,14 @@ pub(super) struct Snapshots {
     written: u64,
 }
 
+/// Whether a listing shows every snapshot that was written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Coverage {
+    Complete,
+    /// A snapshot was being written when the listing began.
+    MayMissNewest,
+}
+
 /// The size of a snapshot, and that of the database from which it was taken.
 #[derive(Clone, Copy)]
 struct Sample {
@@ -108,8 +116,8 @@ impl Snapshots {
         self.writers > 0
     }
 
-    /// Notes a listing. It is complete if no snapshot was being written when it began.
-    pub(super) fn listed(&mut self, own: &Catalog, is_complete: bool) {
+    /// Notes the snapshots that a listing has shown.
+    pub(super) fn listed(&mut self, own: &Catalog, coverage: Coverage) {
         let names = BTreeSet::from_iter(own.backups.iter().map(|backup| backup.name.clone()));
         let has_new = self.listed.as_ref().is_some_and(|last| !names.is_subset(last));
         if has_new {
@@ -117,7 +125,7 @@ impl Snapshots {
             self.exceeded = None;
         }
         // The written bytes are now in the catalog, or were removed after a failure.
-        if has_new || is_complete && !self.is_writing() {
+        if has_new || coverage == Coverage::Complete && !self.is_writing() {
             self.written = 0;
         }
         self.listed = Some(names);

@@ -17,7 +17,7 @@ fn first_window() -> Option<Summary> {
 fn without_snapshot(second: i64) -> State {
     let state = State::new(None);
     state.begin_listing().end(Catalog::default());
-    state.wrote(&segment("a", [second - 5, second, second - 5, second]), 1, false);
+    state.wrote(&segment("a", [second - 5, second, second - 5, second]), 1, Role::Active);
     state.assess(0, "a", DAY, at(second)).unwrap();
     state
 }
