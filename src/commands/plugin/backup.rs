@@ -14,7 +14,7 @@ use etcd_operator_api::backup::{Copy, Recording};
 use etcd_operator_api::{EtcdBackup, EtcdBackupSpec, EtcdCluster};
 use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
 use etcd_operator_client::clock;
-use etcd_operator_command::default_backup;
+use etcd_operator_client::installation::default_backup;
 use etcd_operator_command::links::BACKUP;
 use etcd_operator_command::output::{Format, Output, errln, print, size, table};
 use etcd_operator_types::Timestamp;

@@ -8,8 +8,8 @@
 use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::BackupReason;
 use etcd_operator_api::backup::Recording;
+use etcd_operator_client::installation::pods;
 use etcd_operator_command::api_error::describe;
-use etcd_operator_command::pods;
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
@@ -72,7 +72,7 @@ pub(crate) fn verify(
     let statuses = backups.iter_mut().filter_map(|backup| backup.status.as_mut());
     for copy in statuses.flat_map(|status| &mut status.recordings) {
         if copy.reason.is_empty()
-            && let Some((reason, why)) = doubt(copy, agents, leadership, now)
+            && let Some(Doubt { reason, why }) = doubt(copy, agents, leadership, now)
         {
             let age = age(&copy.time, now);
             copy.reason = reason;
@@ -82,18 +82,26 @@ pub(crate) fn verify(
     }
 }
 
+/// Why a copy's recorder is not known to run.
+struct Doubt {
+    /// The reason that the copy gets.
+    reason: String,
+    /// The start of its message.
+    why: String,
+}
+
 fn doubt(
     copy: &Recording,
     agents: &Agents,
     leadership: Leadership,
     now: Timestamp,
-) -> Option<(String, String)> {
+) -> Option<Doubt> {
     let node = &copy.node;
     // The controllers record into buckets, and pass on the agents' reports.
     let why = match (!node.is_empty()).then(|| agents.on(node, now)) {
         Some(Agent::Down) => {
             let why = format!("no agent is running on {node}");
-            return Some((BackupReason::AgentSilent.to_string(), why));
+            return Some(Doubt { reason: BackupReason::AgentSilent.to_string(), why });
         }
         _ if leadership != Leadership::Held => "no controller is leading".to_owned(),
         Some(Agent::Starting) => format!("the agent on {node} is starting"),
@@ -101,7 +109,7 @@ fn doubt(
         Some(Agent::Unknown(why)) => format!("cannot check the agent on {node} ({why})"),
         Some(Agent::Running) | None => return None,
     };
-    Some((UNKNOWN.to_owned(), why))
+    Some(Doubt { reason: UNKNOWN.to_owned(), why })
 }
 
 #[cfg(test)]

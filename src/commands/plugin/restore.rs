@@ -267,6 +267,19 @@ fn restore_spec(
     let location =
         path.or(recorded).or(newest.map(|taken| taken.path.as_str())).unwrap_or_default();
     let bucket = backup.and_then(|backup| backup.spec.bucket()).map(|bucket| bucket.at(location));
+    set_source(&mut spec, name, bucket, path, node)?;
+    Ok((spec, what))
+}
+
+/// Points the spec at a place in a bucket, at a file on one node, or at the EtcdBackup `name` on any
+/// node. Fails if `--path` and `--node` do not fit the place where that backup is stored.
+fn set_source(
+    spec: &mut EtcdRestoreSpec,
+    name: String,
+    bucket: Option<Bucket>,
+    path: Option<&str>,
+    node: Option<&str>,
+) -> Result<(), KubectlError> {
     match (bucket, path, node) {
         (Some(_), _, Some(_)) => return Err(KubectlError::StoredInBucket(name)),
         (Some(Bucket::S3(s3)), ..) => spec.s3 = Some(s3),
@@ -284,7 +297,7 @@ fn restore_spec(
             spec.node = Some(NodeBackup { backup_name: name, ..NodeBackup::default() })
         }
     }
-    Ok((spec, what))
+    Ok(())
 }
 
 /// Describes a moment of the continuous backup `name`. Fails if none of its copies has that moment.

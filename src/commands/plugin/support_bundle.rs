@@ -298,7 +298,8 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("x.tar");
         // These exceed one block and the name field of a header.
-        let (long_text, long_name) = ("x".repeat(513), format!("logs/{}.log", "n".repeat(120)));
+        let long_text = "x".repeat(513);
+        let long_name = format!("logs/{}.log", "n".repeat(120));
         let texts = [
             ("a.txt", "one\n"),
             ("logs/empty.log", ""),

@@ -7,8 +7,8 @@ use std::process::Stdio;
 
 use clap::Args;
 use etcd_operator_api::cluster::MemberState;
+use etcd_operator_client::installation::pods::AGENTS;
 use etcd_operator_command::output::{Format, errln};
-use etcd_operator_command::pods::AGENTS;
 use etcd_operator_command::usage::show;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;

@@ -1,6 +1,6 @@
 //! Finds out why no controller holds the Lease.
 
-use etcd_operator_command::pods::{self, CONTROLLERS};
+use etcd_operator_client::installation::pods::{self, CONTROLLERS};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;

@@ -151,6 +151,14 @@ impl std::fmt::Display for Target {
     }
 }
 
+/// Whether the user has limited the deletions with `--since`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TimeSpan {
+    /// The span already limits the choice, so a kind without a name is accepted, as with `--all`.
+    Given,
+    Omitted,
+}
+
 /// The arguments of `kubectl delete`.
 #[derive(Args)]
 pub(crate) struct Objects {
@@ -189,16 +197,13 @@ impl Objects {
     }
 
     /// Turns the arguments into patterns. `served` are the cluster's resources.
-    ///
-    /// `has_span` says that the user gave `--since`. That span of time already limits the choice of
-    /// deletions, so a kind without a name is accepted, as with `--all`.
     pub(crate) async fn patterns(
         &self,
         session: &Session,
         served: &[Resource],
-        has_span: bool,
+        time_span: TimeSpan,
     ) -> Result<Vec<Pattern>, KubectlError> {
-        let mut all = self.as_given(session, served, has_span).await?;
+        let mut all = self.as_given(session, served, time_span).await?;
         for pattern in &mut all {
             let is_global =
                 pattern.resource(served).is_some_and(|resource| !resource.is_namespaced);
@@ -212,7 +217,7 @@ impl Objects {
         &self,
         session: &Session,
         served: &[Resource],
-        has_span: bool,
+        time_span: TimeSpan,
     ) -> Result<Vec<Pattern>, KubectlError> {
         let default = self.namespace.or_default(session);
         if self.are_in_files() {
@@ -222,7 +227,7 @@ impl Objects {
         // With `-A` the pattern has no namespace. It then matches objects in every namespace, and
         // also cluster-scoped objects, such as PersistentVolumes.
         let namespace = (!self.all_namespaces).then_some(default);
-        let may_omit_name = self.all || self.selector.is_some() || has_span;
+        let may_omit_name = self.all || self.selector.is_some() || time_span == TimeSpan::Given;
         let mut all = Vec::new();
         for (word, name) in pairs(&self.object)? {
             if name.is_none() && (word == "helm" || !may_omit_name) {

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
-use etcd_operator_command::pods::CONTROLLERS;
+use etcd_operator_client::installation::pods::CONTROLLERS;
 use k8s_openapi::api::apps::v1::Deployment;
 use kube::ResourceExt as _;
 use kube::api::ListParams;

@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_client::clock;
-use etcd_operator_command::default_backup;
+use etcd_operator_client::installation::default_backup;
+use etcd_operator_client::installation::pods;
 use etcd_operator_command::output::{Format, Output, print, printable};
-use etcd_operator_command::pods;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
 use overview::Observed;

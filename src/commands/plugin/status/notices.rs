@@ -8,7 +8,7 @@ use etcd_operator_api::condition::{Condition, ConditionType};
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
-use etcd_operator_command::default_backup;
+use etcd_operator_client::installation::default_backup;
 use etcd_operator_command::links::BACKUP;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_plan::diagnosis::node::{expires_soon, renewal};

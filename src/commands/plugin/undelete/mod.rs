@@ -28,7 +28,7 @@ use self::plan::Step;
 use self::read::{Found, Search};
 use super::error::KubectlError;
 use super::past::resources::discover;
-use super::past::target::Objects;
+use super::past::target::{Objects, TimeSpan};
 use super::past::{Place, SourceFlags, failed};
 use super::session::Session;
 use super::verdict::Verdict;
@@ -85,7 +85,8 @@ impl Undelete {
         let from = self.source.repeated();
         let explain = |error| session.explain("objects", error);
         let served = discover(&client).await.map_err(explain)?;
-        let patterns = self.objects.patterns(session, &served, self.since.is_some()).await?;
+        let time_span = if self.since.is_some() { TimeSpan::Given } else { TimeSpan::Omitted };
+        let patterns = self.objects.patterns(session, &served, time_span).await?;
         let mut query =
             Query { prefix: String::new(), patterns, selector: self.objects.selector() };
 

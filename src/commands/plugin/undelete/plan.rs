@@ -1,4 +1,8 @@
 //! Compares the objects of the past with the live cluster, and decides on an action for each.
+//!
+//! Each object is first judged by its live counterpart, and a claim also by its volume. Two passes
+//! then correct the actions that depend on another object's action: that of an owner, and that of a
+//! namespace. Planning only reads from the cluster.
 
 use std::collections::HashSet;
 

@@ -1,0 +1,54 @@
+//! When `status` warns about backups, etcd's version and certificates.
+
+use super::*;
+
+#[test]
+fn the_operators_own_backup_counts_while_there_is_no_other() {
+    let report = json!({"name": "before-changes", "id": "a", "taken": verified()["newest"][0]});
+    let members = vec![member(1, NOW, json!({"backups": [report]}))];
+    let text = screen(&overview(healthy(), members, Vec::new(), Leadership::Held), NOW);
+    assert!(text.contains("Latest backup: 5h ago, by before-changes, revision 4711, on cp1\n"));
+    assert!(!text.contains("Warnings"), "{text}");
+}
+
+#[test]
+fn an_etcd_with_known_bugs_is_named_with_the_version_to_get() {
+    for (runs, to_get) in
+        [("3.5.21", Some("3.5.23")), ("3.5.23", None), ("3.6.4", Some("3.6.5")), ("3.7.0", None)]
+    {
+        let mut status = healthy();
+        status["memberStates"][1]["version"] = runs.into();
+        let backups = vec![backup("nightly", verified())];
+        let notices = overview(status, Vec::new(), backups, Leadership::Held).notices;
+        let named = notices
+            .first()
+            .and_then(|notice| notice.message.split("get ").nth(1)?.split(' ').next());
+        assert_eq!(named, to_get, "{runs}");
+    }
+}
+
+#[test]
+fn each_of_kubeadms_certificates_keeps_the_warning_until_it_is_renewed_and_loaded() {
+    let soon = (NOW + 20 * DAY).as_millis() / 1000;
+    let later = (NOW + 300 * DAY).as_millis() / 1000;
+    let renew_all = "`kubeadm certs renew all`";
+    for (files, loaded, usage, advice) in [
+        (json!({"apiserver": later, "scheduler.conf": soon}), later, "scheduler.conf", renew_all),
+        (json!({"apiserver": later}), soon, "apiserver", renew_all),
+        (json!({"kubelet.conf": soon}), later, "kubelet.conf", "kubeadm does not renew it"),
+        (json!({"ca": soon}), later, "kubernetes-ca", "issue the CA again"),
+    ] {
+        let status = json!({
+            "kubeadm": {"certificatesExpireAt": files},
+            "certificatesInUse": {"apiServerExpiresAt": loaded},
+        });
+        let backups = vec![backup("nightly", verified())];
+        let mut observed =
+            observed(healthy(), vec![member(1, NOW, status)], backups, Leadership::Held);
+        observed.cluster.spec.kubeadm = Some(Default::default());
+        let notices = observed.overview().notices;
+        let [notice] = notices.as_slice() else { panic!("{notices:?}") };
+        assert_eq!(notice.subject, format!("{usage} certificate of cp1"));
+        assert!(notice.message.contains(advice), "{notice:?}");
+    }
+}
