@@ -1,4 +1,8 @@
 //! A copy in a bucket, with the recorders of two controllers.
+//!
+//! The holder of the Lease records, and the standby stores only what that one has missed. The tests
+//! check that no change is lost, and how many requests that costs. The long runs alternate calm
+//! hours with one random [`Disturbance`] each.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -15,6 +19,25 @@ use crate::owner::Owner;
 use crate::store::{Counts, Memory};
 use crate::{Random, simulate};
 
+#[derive(Clone, Copy, Debug)]
+enum Disturbance {
+    Failover,
+    Restore,
+    ClockStep,
+    Outage,
+    BucketEmptied,
+    DeletionsRefused,
+}
+
+const DISTURBANCES: [Disturbance; 6] = [
+    Disturbance::Failover,
+    Disturbance::Restore,
+    Disturbance::ClockStep,
+    Disturbance::Outage,
+    Disturbance::BucketEmptied,
+    Disturbance::DeletionsRefused,
+];
+
 struct Bucket {
     etcd: Etcd,
     memory: Memory,
@@ -26,7 +49,8 @@ struct Bucket {
 
 impl Bucket {
     async fn start(load: Load, keys: Identities, random: Random) -> Self {
-        let (etcd, memory) = (Etcd::new(load), Memory::default());
+        let etcd = Etcd::new(load);
+        let memory = Memory::default();
         let mut bucket = Self { etcd, memory, keys, owners: Vec::new(), random };
         bucket.add_controllers().await;
         bucket
@@ -49,22 +73,24 @@ impl Bucket {
         self.owners[0].report()
     }
 
-    /// No change is missing for longer than `lag`. Returns the requests of that time.
+    /// Lets time pass, and asserts that each change is stored within `lag`. Returns the requests made.
     async fn record(&mut self, time: Ms, lag: Ms) -> Counts {
         let end = clock::elapsed() + time;
         self.memory.content().counts = Counts::default();
         while clock::elapsed() < end {
             clock::sleep(SECOND + self.random.below(time.min(10 * MINUTE) / 10)).await;
-            let (newest, least) =
-                (self.memory.content().newest, self.etcd.revision_at(clock::elapsed() - lag));
+            let newest = self.memory.content().newest;
+            let least = self.etcd.revision_at(clock::elapsed() - lag);
             assert!(newest >= least, "{newest} is not {least}: {:?}", self.report());
         }
         self.memory.content().counts
     }
 
+    /// Records without a disturbance, and then restores moments that the report lists.
     async fn calm(&mut self, time: Ms) -> Counts {
         let counts = self.record(time, 10 * SECOND).await;
-        let (report, store) = (self.report(), self.store());
+        let report = self.report();
+        let store = self.store();
         assert!(report.is_current(clock::wall()), "{report:?}");
         assert_current(&self.memory, &store, &self.etcd, 10 * SECOND).await;
         assert_listed_moments(&self.memory, &store, &self.etcd, &report, &mut self.random).await;
@@ -80,30 +106,31 @@ impl Bucket {
     }
 
     async fn disturb(&mut self) {
-        let kind = self.random.below(6);
-        println!("{} s: disturbance {kind}", clock::elapsed() / SECOND);
-        match kind {
-            0 => self.fail_over(15 * SECOND).await,
-            1 => {
+        let disturbance = *self.random.pick(&DISTURBANCES);
+        println!("{} s: {disturbance:?}", clock::elapsed() / SECOND);
+        match disturbance {
+            Disturbance::Failover => self.fail_over(15 * SECOND).await,
+            Disturbance::Restore => {
                 self.owners.clear();
                 clock::sleep(MINUTE).await;
                 self.etcd.restore();
                 self.add_controllers().await;
             }
-            2 => {
+            Disturbance::ClockStep => {
                 clock::set_error(*self.random.pick(&[0, 0, MINUTE, 8 * HOUR, -8 * HOUR, 400 * DAY]))
             }
-            3 => {
+            Disturbance::Outage => {
                 self.memory.content().is_away = true;
                 clock::sleep(*self.random.pick(&[MINUTE, HOUR])).await;
                 assert_eq!(self.report().reason, "StoreUnavailable");
                 self.memory.content().is_away = false;
             }
-            4 => {
+            Disturbance::BucketEmptied => {
                 let mut content = self.memory.content();
-                (content.objects, content.bytes) = Default::default();
+                content.objects.clear();
+                content.bytes = 0;
             }
-            _ => {
+            Disturbance::DeletionsRefused => {
                 self.memory.content().refuses_deletions = true;
                 self.calm(5 * HOUR).await;
                 assert_eq!(self.report().prune_reason, "StoreDenied");
@@ -171,7 +198,8 @@ fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
         bucket.memory.content().refuses_deletions = true;
-        // What two weeks of that have left. They have no content, so they must not be merged.
+        // The segments that two weeks without deletions have left. They have no content, so they are
+        // marked as encrypted, which keeps the recorder from merging them.
         let stored = Catalog::of(&bucket.store()).await.unwrap().segments.pop_first().unwrap().0;
         for second in 0..150_000 {
             let time = Timestamp::from_seconds(1_700_000_000 + second);
@@ -220,13 +248,13 @@ fn the_standby_fills_a_hole_that_the_other_recorder_has_left() {
         let bucket = Bucket::start(Load::Busy, Identities::default(), random).await;
         for _ in 0..20 {
             let lost = bucket.etcd.revision_at(clock::elapsed()) + 1;
-            let has_it = |it: &Path| {
-                Segment::parse(it.as_ref())
-                    .is_some_and(|it| (it.after + 1..=it.last).contains(&lost))
+            let has_lost_revision = |path: &Path| {
+                Segment::parse(path.as_ref())
+                    .is_some_and(|segment| (segment.after + 1..=segment.last).contains(&lost))
             };
             bucket.memory.content().loses = Some(lost);
             clock::sleep(MINUTE + 13 * SECOND).await;
-            assert!(bucket.memory.content().objects.keys().any(has_it), "{lost}");
+            assert!(bucket.memory.content().objects.keys().any(has_lost_revision), "{lost}");
         }
         assert_eq!(Catalog::of(&bucket.store()).await.unwrap().windows().len(), 1);
     });
@@ -358,7 +386,8 @@ fn a_month_without_deletions_takes_no_more_memory_or_requests_than_its_second_we
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
         bucket.memory.content().refuses_deletions = true;
         for day in 1..=30 {
-            let (counts, report) = (bucket.calm(DAY).await, bucket.report());
+            let counts = bucket.calm(DAY).await;
+            let report = bucket.report();
             println!("day {day}: {} MiB with the bucket, {counts:?}", resident_mib());
             assert!(requests(counts) < 1440 * 18, "{counts:?}");
             // The report is made from what the recorder keeps in memory.

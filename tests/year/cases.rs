@@ -13,7 +13,8 @@ use crate::simulate;
 #[test]
 fn a_clock_that_was_ahead_at_the_start_gives_no_wrong_data_and_no_loop() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Busy), disk(LARGE, 50));
+        let etcd = Etcd::new(Load::Busy);
+        let disk = disk(LARGE, 50);
         clock::set_error(8 * HOUR);
         let _owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(5 * MINUTE).await;
@@ -52,7 +53,8 @@ fn the_newest_history_depends_neither_on_revisions_nor_on_the_clock() {
 #[test]
 fn a_step_of_a_year_prunes_nothing() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Idle), disk(LARGE, 50));
+        let etcd = Etcd::new(Load::Idle);
+        let disk = disk(LARGE, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(7 * HOUR).await;
         clock::set_error(365 * DAY);
@@ -69,10 +71,12 @@ fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
     for (cap, percent, remedy) in [(300_000, 50, "sizeLimit to 1Mi"), (2_000_000, 80, "free 1 MiB")]
     {
         simulate(async |_| {
-            let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, percent));
+            let etcd = Etcd::new(Load::Busy);
+            let disk = disk(SMALL, percent);
             let owner = Owner::start(&etcd, &disk, Cap::Bytes(cap), &[]);
             clock::sleep(2 * HOUR).await;
-            let (report, peak) = (owner.report(), disk.content().peak);
+            let report = owner.report();
+            let peak = disk.content().peak;
             assert!(report.reason == "NoRoom" && report.message.contains(remedy), "{report:?}");
             assert!(peak <= 300_000, "{peak} bytes");
             // Later changes may lack a snapshot, and the last moment is then refused.
@@ -83,7 +87,7 @@ fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
                 drop(owner);
                 Owner::start(&etcd, &disk, Cap::Bytes(1 << 20), &[])
             } else {
-                disk.content().disk.as_mut().unwrap().1 -= 1 << 20;
+                disk.content().disk.as_mut().unwrap().used_by_others -= 1 << 20;
                 owner
             };
             for _ in 0..20 {
@@ -98,7 +102,8 @@ fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
 #[test]
 fn a_copy_that_exceeds_its_cap_shrinks_and_goes_on() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Busy), disk(LARGE, 50));
+        let etcd = Etcd::new(Load::Busy);
+        let disk = disk(LARGE, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(4 * HOUR).await;
         assert!(disk.content().bytes > 2_000_000 && owner.report().snapshots == 1);
@@ -113,12 +118,13 @@ fn a_copy_that_exceeds_its_cap_shrinks_and_goes_on() {
 #[test]
 fn an_image_pull_that_fills_the_disk_gradually_costs_only_what_is_recorded_meanwhile() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let etcd = Etcd::new(Load::Busy);
+        let disk = disk(SMALL, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(4 * HOUR).await;
         let before = owner.report().snapshots;
         for _ in 0..60 {
-            disk.content().disk.as_mut().unwrap().1 += SMALL / 200;
+            disk.content().disk.as_mut().unwrap().used_by_others += SMALL / 200;
             clock::sleep(5 * SECOND).await;
             assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
         }
@@ -133,11 +139,12 @@ fn an_image_pull_that_fills_the_disk_gradually_costs_only_what_is_recorded_meanw
 #[test]
 fn a_young_copy_keeps_its_changes_when_the_disk_is_full_for_a_moment() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let etcd = Etcd::new(Load::Busy);
+        let disk = disk(SMALL, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(55 * SECOND).await;
         for percent in [100, 50] {
-            disk.content().disk.as_mut().unwrap().1 = SMALL / 100 * percent;
+            disk.content().disk.as_mut().unwrap().used_by_others = SMALL / 100 * percent;
             clock::sleep(2 * MINUTE).await;
         }
         assert_eq!(disk.content().counts.snapshots, 1, "{:?}", owner.report());
@@ -148,7 +155,8 @@ fn a_young_copy_keeps_its_changes_when_the_disk_is_full_for_a_moment() {
 #[test]
 fn the_changes_before_a_restore_outlast_damage_to_their_manifest() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Idle), disk(LARGE, 50));
+        let etcd = Etcd::new(Load::Idle);
+        let disk = disk(LARGE, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(HOUR).await;
         drop(owner);
@@ -167,13 +175,14 @@ fn the_changes_before_a_restore_outlast_damage_to_their_manifest() {
 #[test]
 fn a_damaged_segment_is_a_gap_and_a_missing_one_is_named() {
     simulate(async |_| {
-        let (etcd, disk) = (Etcd::new(Load::Busy), disk(SMALL, 50));
+        let etcd = Etcd::new(Load::Busy);
+        let disk = disk(SMALL, 50);
         let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(90 * SECOND).await;
         let newest = || disk.content().objects.keys().next_back().unwrap().clone();
         // A power cut may empty several files.
         let damaged = Vec::from_iter(disk.content().objects.keys().rev().take(5).cloned());
-        damaged.into_iter().for_each(|it| disk.content().insert(it, "".into()));
+        damaged.into_iter().for_each(|path| disk.content().insert(path, "".into()));
         clock::sleep(3 * MINUTE).await;
         assert_eq!(owner.report().windows.len(), 2, "{:?}", owner.report());
         assert!(fold(&disk.store(), Moment::Latest).await.unwrap() > etcd.revision_at(4 * MINUTE));

@@ -20,8 +20,8 @@ const TIME_SLACK: Ms = 25 * SECOND;
 /// Folds a moment, compares it with the true state key by key, and returns its revision.
 pub async fn fold(store: &Store, moment: Moment) -> Result<i64, Error> {
     let dir = tempfile::tempdir_in(crate::scratch()).unwrap();
-    let (space, out) =
-        (DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 }, dir.path().join("db"));
+    let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
+    let out = dir.path().join("db");
     let revision = extract(store, moment, &TimeZone::UTC, &out, &space).await?.revision;
     let mut records = BTreeMap::new();
     let visit = |name: &[u8], value: &[u8]| {
@@ -33,7 +33,8 @@ pub async fn fold(store: &Store, moment: Moment) -> Result<i64, Error> {
     Ok(revision)
 }
 
-/// A time gives what the cluster had when the clock showed it. It is refused only if that was twice.
+/// Asserts that a time folds to the state that the cluster had when the wall clock showed that time.
+/// The fold may be refused only if the clock showed it twice.
 pub async fn assert_time(store: &Store, etcd: &Etcd, time: Timestamp) {
     let readings = clock::readings(time, TIME_SLACK);
     let revisions = Vec::from_iter(
@@ -41,7 +42,7 @@ pub async fn assert_time(store: &Store, etcd: &Etcd, time: Timestamp) {
     );
     match fold(store, Moment::Time(time)).await {
         Ok(found) => assert!(
-            revisions.iter().any(|it| it.contains(&found)),
+            revisions.iter().any(|range| range.contains(&found)),
             "{time} gives {found}, not {revisions:?}"
         ),
         Err(error) => {
@@ -63,9 +64,9 @@ pub async fn assert_listed_moments(
     let revision =
         window.first_revision + random.below(window.last_revision - window.first_revision + 1);
     let folded = fold(store, Moment::Revision(revision)).await;
-    assert_eq!(folded.map_err(|it| it.to_string()), Ok(revision), "{window:?}");
+    assert_eq!(folded.map_err(|error| error.to_string()), Ok(revision), "{window:?}");
     let [from, until] =
-        [&window.from, &window.until].map(|it| Timestamp::parse(it).unwrap().as_millis());
+        [&window.from, &window.until].map(|time| Timestamp::parse(time).unwrap().as_millis());
     if until > from + 2000 {
         let time = from + 1000 + random.below((until - from - 1000) as i64) as u64;
         assert_time(store, etcd, Timestamp::from_millis(time)).await;
@@ -73,9 +74,10 @@ pub async fn assert_listed_moments(
     memory.content().counts = counts;
 }
 
-/// The latest moment is at most this old.
+/// Asserts that the copy's latest moment is at most `lag` old.
 pub async fn assert_current(memory: &Memory, store: &Store, etcd: &Etcd, lag: Ms) {
-    let (counts, least) = (memory.content().counts, etcd.revision_at(clock::elapsed() - lag));
+    let counts = memory.content().counts;
+    let least = etcd.revision_at(clock::elapsed() - lag);
     let catalog = Catalog::of(store).await.unwrap();
     let last = catalog.window_of(Moment::Latest, &TimeZone::UTC).unwrap_or_else(|error| {
         // The clock was set back after a restore. The error names the revision to ask for instead.
@@ -91,7 +93,10 @@ pub async fn assert_current(memory: &Memory, store: &Store, etcd: &Etcd, lag: Ms
 /// Whether a report has the revision of this true time, or an earlier one of the same lineage.
 pub fn reaches_back_to(report: &Recording, etcd: &Etcd, time: Ms) -> bool {
     let revision = etcd.revision_at(time);
-    report.windows.iter().any(|it| (revision - 100_000_000..=revision).contains(&it.first_revision))
+    report
+        .windows
+        .iter()
+        .any(|window| (revision - 100_000_000..=revision).contains(&window.first_revision))
 }
 
 /// The resident memory of this process in MiB.

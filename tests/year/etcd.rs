@@ -1,4 +1,7 @@
 //! A cluster whose writes are a function of the time, so that any past state can be computed.
+//!
+//! The [`Load`] and the restores so far give the revision of each time, and a revision's number
+//! gives its key and its value. No write is stored: watches and snapshots are generated on demand.
 
 use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _};
@@ -21,7 +24,7 @@ use crate::clock::{self, HOUR, MINUTE, Ms, SECOND};
 
 /// Revision R writes or deletes the key R modulo this.
 const KEYS: i64 = 400;
-/// They cannot be compressed.
+/// The size of a value. Values are random, so that they cannot be compressed.
 pub const VALUE_BYTES: usize = 400;
 pub const DATABASE_BYTES: u64 = 200_000;
 const COMPACTED_AFTER: Ms = 10 * MINUTE;
@@ -30,7 +33,7 @@ const SNAPSHOT_TIME: Ms = 20 * SECOND;
 const REWOUND: i64 = 50;
 const BURST_EVERY: Ms = 7 * HOUR;
 
-/// In real bytes, which are a thousand times those here.
+/// How much is written. The amounts are real bytes, a thousand times those of the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Load {
     /// An application's etcd that nobody writes to.
@@ -43,19 +46,28 @@ pub enum Load {
     Bursty,
 }
 
+struct Pace {
+    /// The usual time between two writes.
+    usual: Ms,
+    /// The time between two additional writes in a burst.
+    fast: Ms,
+    /// The length of a burst.
+    burst: Ms,
+}
+
 impl Load {
-    /// The usual time between two writes, that in a burst, and the length of a burst.
-    fn pace(self) -> (Ms, Ms, Ms) {
+    fn pace(self) -> Pace {
+        let steady = |usual| Pace { usual, fast: 1, burst: 0 };
         match self {
-            Self::Silent => (Ms::MAX, 1, 0),
-            Self::Idle => (MINUTE, 1, 0),
-            Self::Busy => (2 * SECOND, 1, 0),
-            Self::Bursty => (MINUTE, 400, 20 * MINUTE),
+            Self::Silent => steady(Ms::MAX),
+            Self::Idle => steady(MINUTE),
+            Self::Busy => steady(2 * SECOND),
+            Self::Bursty => Pace { usual: MINUTE, fast: 400, burst: 20 * MINUTE },
         }
     }
 
     pub fn writes_by(self, time: Ms) -> i64 {
-        let (usual, fast, burst) = self.pace();
+        let Pace { usual, fast, burst } = self.pace();
         let in_bursts =
             time / BURST_EVERY * burst + (time % BURST_EVERY - (BURST_EVERY - burst)).max(0);
         time / usual + in_bursts / fast
@@ -63,7 +75,7 @@ impl Load {
 
     /// Nothing is written before this time has passed.
     fn pause_after(self, time: Ms) -> Ms {
-        let (usual, fast, burst) = self.pace();
+        let Pace { usual, fast, burst } = self.pace();
         let to_burst = BURST_EVERY - burst - time % BURST_EVERY;
         (usual - time % usual).min(if to_burst > 0 { to_burst } else { fast - time % fast })
     }
@@ -81,7 +93,8 @@ struct KeyValue {
 }
 
 fn event(revision: i64) -> Event {
-    let (key, is_deletion) = (format!("/key/{}", revision % KEYS).into_bytes(), revision % 17 == 0);
+    let key = format!("/key/{}", revision % KEYS).into_bytes();
+    let is_deletion = revision % 17 == 0;
     let mut random = Random(revision as u64);
     let words = (0..if is_deletion { 0 } else { VALUE_BYTES / 8 }).map(|_| random.next());
     let value = words.flat_map(u64::to_le_bytes).collect();
@@ -94,7 +107,7 @@ fn name(revision: i64) -> Vec<u8> {
 
 /// The records of the keys that exist at a revision, by their names in the database.
 pub fn state_at(revision: i64) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    let all = (revision - KEYS + 1..=revision).map(|it| (name(it), event(it)));
+    let all = (revision - KEYS + 1..=revision).map(|number| (name(number), event(number)));
     all.filter(|(_, event)| !event.is_deletion).map(|(name, event)| (name, event.record)).collect()
 }
 
@@ -144,15 +157,18 @@ impl Etcd {
     fn database(revision: i64) -> std::io::Result<(Vec<u8>, Snapshot)> {
         let mut file = tempfile::tempfile_in(crate::scratch())?;
         let mut writer = Writer::new(file.try_clone()?)?;
-        for it in revision - KEYS + 1..=revision {
-            let Event { is_deletion, record } = event(it);
-            writer
-                .put(&[name(it), Vec::from_iter(is_deletion.then_some(b't'))].concat(), &record)?;
+        for number in revision - KEYS + 1..=revision {
+            let Event { is_deletion, record } = event(number);
+            writer.put(
+                &[name(number), Vec::from_iter(is_deletion.then_some(b't'))].concat(),
+                &record,
+            )?;
         }
         writer.end_bucket(b"key")?;
         writer.put(b"finishedCompactRev", &name(revision - KEYS))?;
         writer.end_bucket(b"meta")?;
-        let ((bytes, sha256), mut all) = (writer.finish()?, Vec::new());
+        let (bytes, sha256) = writer.finish()?;
+        let mut all = Vec::new();
         file.rewind()?;
         file.read_to_end(&mut all)?;
         Ok((all, Snapshot { bytes, sha256 }))
@@ -175,7 +191,8 @@ impl Source for Etcd {
         let is_compacted = start < oldest.max(self.current() / 1_000_000_000 * 1_000_000_000);
         let next = move |(etcd, number): (Self, i64)| async move {
             if is_compacted {
-                let (endpoint, message) = (etcd.url().into(), "compacted".into());
+                let endpoint = etcd.url().into();
+                let message = "compacted".into();
                 let error = EtcdError::Call {
                     endpoint,
                     call: "Watch",

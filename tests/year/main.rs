@@ -36,7 +36,7 @@ impl Random {
 }
 
 fn simulate(test: impl AsyncFnOnce(Random)) {
-    let seed = std::env::var("TEST_SEED").map_or(1, |it| it.parse().unwrap());
+    let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("TEST_SEED={seed}");
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
@@ -46,7 +46,7 @@ fn simulate(test: impl AsyncFnOnce(Random)) {
     });
 }
 
-/// A fold syncs its result, which takes no time in memory.
+/// The directory for temporary files. It is in memory if possible, because each fold syncs its result.
 fn scratch() -> PathBuf {
-    Some(PathBuf::from("/dev/shm")).filter(|it| it.is_dir()).unwrap_or_else(std::env::temp_dir)
+    Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir()).unwrap_or_else(std::env::temp_dir)
 }

@@ -22,7 +22,7 @@ pub const UID: &str = "58e1";
 /// 1 GiB at the simulation's scale.
 const LEAST_FREE: u64 = 1 << 20;
 
-/// It is killed when it is dropped.
+/// The process that runs a recorder. Dropping this kills it.
 pub struct Owner {
     pub is_standby: Arc<AtomicBool>,
     state: Arc<State>,
@@ -46,7 +46,8 @@ impl Owner {
             operator_version: String::new(),
             recipients: recipients.to_vec(),
         };
-        let (is_standby, report) = (Arc::default(), Arc::default());
+        let is_standby = Arc::default();
+        let report = Arc::default();
         let work = Work {
             etcd: etcd.clone(),
             memory: memory.clone(),
@@ -104,8 +105,11 @@ impl Work {
         recorder.run_forever().await;
     }
 
+    /// Updates the report, and takes a snapshot whenever the planner starts one.
     async fn control(self, report: Arc<Mutex<Recording>>) {
-        let (mut last_due, mut not_before, mut failures) = (None, None, 0);
+        let mut last_due = None;
+        let mut not_before = None;
+        let mut failures = 0;
         loop {
             clock::sleep(20 * SECOND).await;
             let now = clock::wall();
@@ -131,17 +135,18 @@ impl Work {
             };
             if let Action::Start(due) = idle.decide() {
                 failures = if self.take_snapshot().await { 0 } else { failures + 1 };
-                (last_due, not_before) =
-                    (Some(due), (failures > 0).then(|| retry_at(failures, clock::wall())));
+                last_due = Some(due);
+                not_before = (failures > 0).then(|| retry_at(failures, clock::wall()));
             }
         }
     }
 
+    /// Returns whether the snapshot was stored.
     async fn take_snapshot(&self) -> bool {
         let request = Request { id: format!("run-{}", clock::elapsed()), ..self.request.clone() };
         let is_on_disk = self.memory.content().disk.is_some();
         let budget = is_on_disk.then(|| self.state.snapshot_space());
-        let space = budget.as_ref().map_or(&NoLimit as &dyn SpaceCheck, |it| it);
+        let space = budget.as_ref().map_or(&NoLimit as &dyn SpaceCheck, |budget| budget);
         let store = self.memory.store().newest_only();
         let taken =
             take(&self.etcd, &store, space, &request, clock::wall(), &Progress::default()).await;

@@ -1,4 +1,7 @@
 //! An object store in memory. It is a bucket, or a directory on a disk of a given size.
+//!
+//! It counts its requests and its bytes, and lists in pages as a bucket does. A test injects faults
+//! by setting the fields of its [`Content`].
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,8 +30,8 @@ pub struct Memory(Arc<Mutex<Content>>);
 pub struct Content {
     pub objects: BTreeMap<Path, Bytes>,
     pub bytes: u64,
-    /// The size of its disk, and what others use of it.
-    pub disk: Option<(u64, u64)>,
+    /// A bucket has no disk.
+    pub disk: Option<SharedDisk>,
     pub refuses_deletions: bool,
     pub is_away: bool,
     /// The next segment with this revision is acknowledged, and not stored.
@@ -40,6 +43,13 @@ pub struct Content {
     /// The most bytes since this was last reset.
     pub peak: u64,
     pub counts: Counts,
+}
+
+/// A disk that the store shares with other programs. The sizes are in bytes.
+#[derive(Clone, Copy, Debug)]
+pub struct SharedDisk {
+    pub total: u64,
+    pub used_by_others: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -62,6 +72,7 @@ impl Memory {
         Store::objects(Arc::new(self.clone()), Path::default())
     }
 
+    /// Counts a request, and fails it if the store is away.
     fn request(
         &self,
         count: impl FnOnce(&mut Counts) -> &mut u64,
@@ -76,6 +87,11 @@ impl Memory {
 }
 
 impl Content {
+    /// Returns the peak so far, and starts a new one from the current size.
+    pub fn take_peak(&mut self) -> u64 {
+        std::mem::replace(&mut self.peak, self.bytes)
+    }
+
     pub fn insert(&mut self, path: Path, bytes: Bytes) {
         self.bytes += bytes.len() as u64;
         self.bytes -= self.objects.insert(path, bytes).map_or(0, |old| old.len() as u64);
@@ -86,8 +102,8 @@ impl Content {
 impl FileSystem for Memory {
     fn measure(&self) -> Result<Disk, SpaceError> {
         let Content { disk, bytes, .. } = *self.content();
-        let (total, others) = disk.unwrap();
-        Ok(Disk { free: total.saturating_sub(others + bytes), total })
+        let SharedDisk { total, used_by_others } = disk.unwrap();
+        Ok(Disk { free: total.saturating_sub(used_by_others + bytes), total })
     }
 }
 
@@ -98,7 +114,8 @@ impl fmt::Display for Memory {
 }
 
 fn meta(location: &Path, bytes: &Bytes) -> ObjectMeta {
-    let (location, size) = (location.clone(), bytes.len() as u64);
+    let location = location.clone();
+    let size = bytes.len() as u64;
     ObjectMeta { location, last_modified: Default::default(), size, e_tag: None, version: None }
 }
 
@@ -109,10 +126,15 @@ impl ObjectStore for Memory {
         if latency > 0 {
             clock::sleep(latency).await;
         }
-        let (mut content, bytes) = (self.request(|it| &mut it.writes)?, Bytes::from(payload));
+        let mut content = self.request(|counts| &mut counts.writes)?;
+        let bytes = Bytes::from(payload);
         let stored = PutResult { e_tag: None, version: None, extensions: Default::default() };
         if let Some(segment) = Segment::parse(path.as_ref()) {
-            if content.loses.take_if(|it| segment.after < *it && *it <= segment.last).is_some() {
+            if content
+                .loses
+                .take_if(|lost| segment.after < *lost && *lost <= segment.last)
+                .is_some()
+            {
                 return Ok(stored);
             }
             content.newest = content.newest.max(segment.last);
@@ -125,9 +147,14 @@ impl ObjectStore for Memory {
 
     async fn get_opts(&self, path: &Path, _: GetOptions) -> Result<GetResult> {
         let missing = || Error::NotFound { path: path.to_string(), source: "no such key".into() };
-        let bytes =
-            self.request(|it| &mut it.reads)?.objects.get(path).cloned().ok_or_else(missing)?;
-        let (meta, range) = (meta(path, &bytes), 0..bytes.len() as u64);
+        let bytes = self
+            .request(|counts| &mut counts.reads)?
+            .objects
+            .get(path)
+            .cloned()
+            .ok_or_else(missing)?;
+        let meta = meta(path, &bytes);
+        let range = 0..bytes.len() as u64;
         let payload = GetResultPayload::Stream(stream::iter([Ok(bytes)]).boxed());
         Ok(GetResult {
             payload,
@@ -144,7 +171,8 @@ impl ObjectStore for Memory {
     ) -> BoxStream<'static, Result<Path>> {
         let memory = self.clone();
         let delete = move |path: Result<Path>| {
-            let (path, mut content) = (path?, memory.request(|it| &mut it.deletions)?);
+            let path = path?;
+            let mut content = memory.request(|counts| &mut counts.deletions)?;
             if content.refuses_deletions {
                 return Err(Error::PermissionDenied {
                     path: path.to_string(),
@@ -166,19 +194,20 @@ impl ObjectStore for Memory {
         prefix: Option<&Path>,
         offset: &Path,
     ) -> BoxStream<'static, Result<ObjectMeta>> {
-        let (memory, prefix) =
-            (self.clone(), prefix.map(|it| format!("{it}/")).unwrap_or_default());
+        let memory = self.clone();
+        let prefix = prefix.map(|prefix| format!("{prefix}/")).unwrap_or_default();
         let page = move |offset: Option<Path>| {
             let Some(offset) = offset else { return Ok(None) };
-            let content = memory.request(|it| &mut it.lists)?;
+            let content = memory.request(|counts| &mut counts.lists)?;
             let later = content.objects.range((Bound::Excluded(offset), Bound::Unbounded));
             let later = later.take_while(|(path, _)| path.as_ref().starts_with(&prefix));
             let page = Vec::from_iter(later.take(PAGE).map(|(path, bytes)| meta(path, bytes)));
-            let next = page.get(PAGE - 1).map(|it| it.location.clone());
+            let next = page.get(PAGE - 1).map(|last| last.location.clone());
             Ok::<_, Error>(Some((stream::iter(page).map(Ok), next)))
         };
-        let pages =
-            stream::try_unfold(Some(offset.clone()), move |it| std::future::ready(page(it)));
+        let pages = stream::try_unfold(Some(offset.clone()), move |offset| {
+            std::future::ready(page(offset))
+        });
         pages.try_flatten().boxed()
     }
 
