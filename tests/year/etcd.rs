@@ -12,11 +12,11 @@ use etcd_operator_backup::history::{Changes, Source};
 use etcd_operator_etcd::client::{
     Event, HashKv, HeldWatch, MemberStatus, Members, Revision, Snapshot,
 };
-use etcd_operator_etcd::db::Writer;
+use etcd_operator_etcd::db::{KeyValue, Writer};
 use etcd_operator_etcd::dial::{Answer, Endpoint, Out};
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_types::{ClusterId, MemberId};
-use prost::Message;
+use prost::Message as _;
 use tokio::io::AsyncWriteExt as _;
 
 use crate::Random;
@@ -81,24 +81,14 @@ impl Load {
     }
 }
 
-/// `mvccpb.KeyValue`.
-#[derive(Clone, PartialEq, Message)]
-struct KeyValue {
-    #[prost(bytes = "vec", tag = "1")]
-    key: Vec<u8>,
-    #[prost(int64, tag = "3")]
-    revision: i64,
-    #[prost(bytes = "vec", tag = "5")]
-    value: Vec<u8>,
-}
-
 fn event(revision: i64) -> Event {
     let key = format!("/key/{}", revision % KEYS).into_bytes();
     let is_deletion = revision % 17 == 0;
     let mut random = Random(revision as u64);
     let words = (0..if is_deletion { 0 } else { VALUE_BYTES / 8 }).map(|_| random.next());
     let value = words.flat_map(u64::to_le_bytes).collect();
-    Event { is_deletion, record: KeyValue { key, revision, value }.encode_to_vec() }
+    let record = KeyValue { key: key.into(), modified: revision, value, ..KeyValue::default() };
+    Event { is_deletion, record: record.encode_to_vec() }
 }
 
 fn name(revision: i64) -> Vec<u8> {
