@@ -36,9 +36,7 @@ fn of_pod(machine: &Machine, namespace: &str, pod: &str) -> Vec<(String, String)
 /// The other files beside `manifest` that define this pod. An unreadable directory has none.
 pub(crate) fn of_manifest(manifest: &Path, namespace: &str, name: &str) -> Vec<PathBuf> {
     let defines_pod = |_: &Path, text: &str| {
-        let pod: Option<Pod> =
-            serde_json::from_str(text).ok().or_else(|| serde_yaml_ng::from_str(text).ok());
-        pod.is_some_and(|pod| {
+        manifests::decode::<Pod>(text).is_some_and(|pod| {
             pod.metadata.name.as_deref() == Some(name)
                 && pod.metadata.namespace.as_deref() == Some(namespace)
         })

@@ -76,6 +76,13 @@ fn address(text: &str) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
+/// Whether a listener that is bound to `bound` gets the connections to `address`. In Go, a wildcard
+/// covers both IPv4 and IPv6.
+#[must_use]
+pub fn covers(bound: SocketAddr, address: SocketAddr) -> bool {
+    bound.port() == address.port() && (bound.ip() == address.ip() || bound.ip().is_unspecified())
+}
+
 /// The remote addresses of the established connections to a port of the node.
 #[must_use]
 pub fn clients_of_port(proc: &Path, port: u16) -> Vec<IpAddr> {

@@ -159,7 +159,7 @@ impl Search<'_> {
 
     /// What has started a process: a keeper that is its parent, or the pod or unit with its data.
     fn runner_of(&self, process: &Process) -> Runner {
-        let parent = self.processes.iter().find(|other| Some(other.id) == process.parent);
+        let parent = self.processes.iter().find(|other| other.id == process.parent);
         if let Some(parent) = parent
             && parent.words.get(1).is_some_and(|word| word == "keeper")
         {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use etcd_operator_node::control_plane::{STATIC_PODS, children};
+use etcd_operator_node::control_plane::{STATIC_PODS, manifests};
 use etcd_operator_node::kubeadm::{Arguments, Manifest, ManifestError};
 use serde_json::Value;
 
@@ -69,11 +69,9 @@ impl Machine {
     fn manifests(&self) -> Vec<String> {
         let mut paths = Vec::new();
         for dir in [STATIC_PODS, RKE2_PODS] {
-            let entries = children(&self.path(dir));
-            let files = entries.iter().filter(|entry| entry.is_file());
-            let names = files.filter_map(|file| file.file_name()?.to_str());
-            let visible = names.filter(|name| !name.starts_with('.'));
-            paths.extend(visible.map(|name| format!("{dir}/{name}")));
+            let files = manifests::files_of_any_size(&self.path(dir));
+            let names = files.iter().filter_map(|file| file.file_name()?.to_str());
+            paths.extend(names.map(|name| format!("{dir}/{name}")));
         }
         paths
     }

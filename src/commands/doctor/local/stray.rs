@@ -9,6 +9,7 @@ use std::os::unix::fs::MetadataExt as _;
 
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
+use etcd_operator_node::sockets::covers;
 use etcd_operator_plan::diagnosis::{Instance, Stray};
 use etcd_operator_types::url;
 
@@ -75,10 +76,7 @@ fn describe(etcd: &Program) -> Instance {
 fn shared_port(first: &Program, second: &Program) -> Option<u16> {
     let taken = listeners(first);
     let is_taken = |wanted: &SocketAddr| {
-        let mut rivals = taken.iter().filter(|rival| rival.port() == wanted.port());
-        rivals.any(|rival| {
-            rival == wanted || rival.ip().is_unspecified() || wanted.ip().is_unspecified()
-        })
+        taken.iter().any(|bound| covers(*bound, *wanted) || covers(*wanted, *bound))
     };
     listeners(second).into_iter().find(is_taken).map(|address| address.port())
 }

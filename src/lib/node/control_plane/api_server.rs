@@ -12,7 +12,7 @@ use etcd_operator_tls::insecure_client_config;
 use etcd_operator_types::url;
 use tokio::time::{Instant, timeout};
 
-use super::children;
+use super::manifests::files_of_any_size;
 use super::processes::{Process, Processes};
 use super::stop::{StillRunning, end_processes};
 use crate::clock;
@@ -87,11 +87,7 @@ impl ApiServer {
     /// A node may still have a temporary one from its bootstrap.
     #[must_use]
     pub fn all(root: &Path, static_pods: &Path) -> Vec<Self> {
-        let mut files = children(&below(root, static_pods));
-        // The kubelet ignores hidden files.
-        files.retain(|file| {
-            file.file_name().is_some_and(|name| !name.as_encoded_bytes().starts_with(b"."))
-        });
+        let mut files = files_of_any_size(&below(root, static_pods));
         files.sort_by_key(|file| !file.ends_with(USUAL_MANIFEST));
         let manifests = files.iter().filter_map(|file| Manifest::read(file).ok()?);
         manifests

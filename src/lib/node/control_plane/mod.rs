@@ -1,7 +1,9 @@
-//! The control plane of this node, for the commands that replace etcd's data underneath it.
+//! The control plane of this node, for the agent and for the commands that examine or replace
+//! etcd's data.
 //!
-//! `processes` finds a node's programs in `/proc`, `stop` ends them, and `api_server` restarts the API
-//! server and waits until it is ready. None of this needs the Kubernetes API or the container runtime.
+//! `processes` finds a node's programs in `/proc`, and `manifests` its static pods. `stop` ends
+//! programs, and `api_server` restarts the API server and waits until it is ready. None of this needs
+//! the Kubernetes API or the container runtime.
 //!
 //! `root` is always the directory at which the node's file system is mounted, usually `/`.
 
@@ -13,7 +15,9 @@ mod stop;
 use std::path::{Path, PathBuf};
 
 pub use api_server::{ApiServer, ApiServerError, START_TIMEOUT, restart_api_servers};
-pub use processes::{Process, Processes, command_line, network, runs_program};
+pub use processes::{
+    Process, Processes, command_line, network, parent_id, process_ids, runs_program,
+};
 pub use stop::{StillRunning, end_processes};
 
 /// The kubelet's usual directory of static pod manifests.

@@ -1,10 +1,12 @@
 //! The processes of a machine, without those of the nodes that it runs as containers.
+//!
+//! [`Processes`] reads all of `/proc` once, for a command. The agent scans it repeatedly, so it calls
+//! the functions at the end of this file, and reads only the files that it needs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::children;
 use crate::kubeadm::Arguments;
 
 /// What runs on a machine.
@@ -21,7 +23,7 @@ pub struct Process {
     /// Its process ID.
     pub id: u32,
     /// Its parent's process ID.
-    pub parent: Option<u32>,
+    pub parent: u32,
     /// Its command line.
     pub words: Vec<String>,
     /// Its directory in `/proc`.
@@ -31,8 +33,9 @@ pub struct Process {
 impl Processes {
     /// Reads the `/proc` of the machine whose file system is at `root`.
     pub fn of_machine(root: &Path) -> Self {
-        let dirs = children(&root.join("proc"));
-        let mut all = Vec::from_iter(dirs.into_iter().filter_map(Process::read));
+        let proc = root.join("proc");
+        let mut all = Vec::from_iter(process_ids(&proc).filter_map(|id| Process::read(&proc, id)));
+        all.sort_by(|first, second| first.dir.cmp(&second.dir));
         // A kubelet always has the network of its node.
         let is_guest = |process: &&Process| process.is("kubelet") && process.has_own_network();
         let mut nodes_in_containers = Vec::new();
@@ -48,10 +51,7 @@ impl Processes {
             guests.extend(on_node.iter().map(|process| process.id));
         }
         // A pod of such a node may have its own network. Its parent is the node's container runtime.
-        all.retain(|process| {
-            !guests.contains(&process.id)
-                && !process.parent.is_some_and(|parent| guests.contains(&parent))
-        });
+        all.retain(|process| !guests.contains(&process.id) && !guests.contains(&process.parent));
         Self { own: all, nodes_in_containers }
     }
 
@@ -70,11 +70,9 @@ impl Processes {
 }
 
 impl Process {
-    fn read(dir: PathBuf) -> Option<Self> {
-        let id = dir.file_name()?.to_str()?.parse().ok()?;
-        let status = std::fs::read_to_string(dir.join("status")).ok()?;
-        let parent =
-            status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok());
+    fn read(proc: &Path, id: u32) -> Option<Self> {
+        let dir = proc.join(id.to_string());
+        let parent = parent_id(&dir)?;
         Some(Self { id, parent, words: command_line(&dir), dir })
     }
 
@@ -124,6 +122,20 @@ impl Process {
     }
 }
 
+/// The IDs of the processes in `proc`. There are none if it cannot be read.
+pub fn process_ids(proc: &Path) -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir(proc).into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+}
+
+/// The parent of the process with this directory, or `None` if the process has exited or is hidden.
+pub fn parent_id(dir: &Path) -> Option<u32> {
+    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
+    // The format is `pid (name) state ppid ...`, and the name may contain any character.
+    let (_, after_name) = stat.rsplit_once(')')?;
+    after_name.split_ascii_whitespace().nth(1)?.parse().ok()
+}
+
 /// The command line of the process with this directory. It is empty if the process has exited.
 pub fn command_line(dir: &Path) -> Vec<String> {
     strings(&dir.join("cmdline"))
@@ -140,12 +152,12 @@ pub fn network(dir: &Path) -> Option<PathBuf> {
     std::fs::read_link(dir.join("ns/net")).ok()
 }
 
-/// It is `None` if that is unknown.
+/// Whether two processes share a network namespace, or `None` if that is unknown.
 fn is_same_network(first: &Path, second: &Path) -> Option<bool> {
     if let Some((first, second)) = network(first).zip(network(second)) {
         return Some(first == second);
     }
-    // Only root can read those links. Anybody can see that each network has its own list of devices.
+    // Only root can read those links. Any user can see that each network has its own list of devices.
     let devices = |dir: &Path| dir.join("net/dev").metadata().ok().map(|file| file.ino());
     Some(devices(first)? == devices(second)?)
 }

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use etcd_operator_types::url;
 
+use crate::sockets::covers;
+
 pub(super) const CLIENT: &str = "listen-client-urls";
 pub(super) const METRICS: &str = "listen-metrics-urls";
 pub(super) const PEER_URLS: &str = "initial-advertise-peer-urls";
@@ -22,9 +24,8 @@ impl Listener {
         Some(Self { address, is_tls: url.starts_with("https:") })
     }
 
-    /// Whether it listens at this address. In Go, a wildcard includes both IPv4 and IPv6.
+    /// Whether it listens at this address.
     pub(super) fn includes(self, address: SocketAddr) -> bool {
-        self.address == address
-            || self.address.port() == address.port() && self.address.ip().is_unspecified()
+        covers(self.address, address)
     }
 }

@@ -3,6 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use etcd_operator_node::kubeadm::Arguments;
+use etcd_operator_node::sockets::covers;
 
 /// The value of `--name=value` or `--name value`. As in Go, the last one counts.
 pub(crate) fn flag(arguments: &[String], name: &str) -> Option<String> {
@@ -16,9 +17,9 @@ pub(crate) fn serves(urls: &str, endpoint: SocketAddr) -> bool {
     urls.split(',').any(|url| {
         let rest = url.trim().split_once("://").map_or(url.trim(), |(_, rest)| rest);
         let Some((host, port)) = rest.trim_end_matches('/').rsplit_once(':') else { return false };
-        let same_port = port.parse() == Ok(endpoint.port());
-        let host: Result<IpAddr, _> = host.trim_matches(['[', ']']).parse();
-        same_port && host.map_or(true, |host| host == endpoint.ip() || host.is_unspecified())
+        let Ok(port) = port.parse::<u16>() else { return false };
+        let ip = host.trim_matches(['[', ']']).parse::<IpAddr>().unwrap_or(endpoint.ip());
+        covers(SocketAddr::new(ip, port), endpoint)
     })
 }
 

@@ -212,7 +212,8 @@ mod tests {
         // `TMPDIR` may be in `/dev/shm` too.
         let here = tempfile::tempdir_in("/tmp").unwrap();
         let other = tempfile::tempdir_in("/dev/shm").expect("this test needs /dev/shm");
-        let (from, to) = (here.path().join("a"), other.path().join("b"));
+        let from = here.path().join("a");
+        let to = other.path().join("b");
         fs::write(&from, "manifest").unwrap();
         let renamed = fs::rename(&from, &to).map_err(|error| error.kind());
         assert_eq!(renamed, Err(io::ErrorKind::CrossesDevices), "this test needs two file systems");

@@ -1,9 +1,12 @@
 //! Finds etcd and the API servers in the node's `/proc`, and signals boot etcd.
+//!
+//! An etcd is recognized by its program's name and its `--listen-client-urls`. It is the operator's
+//! if its parent is a keeper, and otherwise counts as boot etcd.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
-use etcd_operator_node::control_plane::{self, runs_program};
+use etcd_operator_node::control_plane::{self, parent_id, process_ids, runs_program};
 use etcd_operator_types::url::{canonical, https};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -72,7 +75,9 @@ pub(crate) fn api_servers(proc: &Path) -> Vec<Vec<String>> {
 pub(crate) fn api_server_url(proc: &Path) -> Option<String> {
     pids(proc).find_map(|pid| {
         let arguments = command_line(proc, pid);
-        Path::new(arguments.first()?).file_name().filter(|name| *name == "kube-apiserver")?;
+        if !runs_program(&arguments, "kube-apiserver") {
+            return None;
+        }
         let bound = flag(&arguments, "bind-address").and_then(|ip| ip.parse::<IpAddr>().ok());
         let ip = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
         let port = flag(&arguments, "secure-port").map_or(Some(6443), |port| port.parse().ok())?;
@@ -81,8 +86,7 @@ pub(crate) fn api_server_url(proc: &Path) -> Option<String> {
 }
 
 fn pids(proc: &Path) -> impl Iterator<Item = i32> {
-    let entries = std::fs::read_dir(proc).into_iter().flatten().flatten();
-    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok())
+    process_ids(proc).filter_map(|id| i32::try_from(id).ok())
 }
 
 pub(crate) fn command_line(proc: &Path, pid: i32) -> Vec<String> {
@@ -92,19 +96,12 @@ pub(crate) fn command_line(proc: &Path, pid: i32) -> Vec<String> {
 }
 
 fn parent_is_keeper(proc: &Path, pid: i32) -> bool {
-    let stat = std::fs::read_to_string(proc.join(pid.to_string()).join("stat")).unwrap_or_default();
-    // The format is `pid (name) state ppid ...`, and the name may contain any character.
-    let parent = stat
-        .rsplit_once(')')
-        .and_then(|(_, rest)| rest.split_ascii_whitespace().nth(1)?.parse().ok());
+    let parent = parent_id(&proc.join(pid.to_string())).and_then(|id| i32::try_from(id).ok());
     let Some(parent) = parent else { return false };
     let arguments = command_line(proc, parent);
-    let named = arguments
-        .first()
-        .map(Path::new)
-        .and_then(Path::file_name)
-        .is_some_and(|name| name == "keeper" || name == "keeper.next");
-    named && arguments.get(1).is_some_and(|argument| argument == "keeper")
+    let is_keeper_binary =
+        runs_program(&arguments, "keeper") || runs_program(&arguments, "keeper.next");
+    is_keeper_binary && arguments.get(1).is_some_and(|subcommand| subcommand == "keeper")
 }
 
 /// The result of sending a signal.
@@ -225,7 +222,8 @@ mod tests {
     #[test]
     fn etcd_is_absent_only_if_all_processes_are_readable() {
         let proc = tempfile::tempdir().unwrap();
-        let (proc, own) = (proc.path(), "192.0.2.11:2379".parse().unwrap());
+        let proc = proc.path();
+        let own = "192.0.2.11:2379".parse().unwrap();
         assert!(!is_etcd_absent(&proc.join("absent"), own));
         process(proc, 8, 1, &["sleep"]);
         assert!(!is_etcd_absent(proc, own), "other users' processes are hidden");

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use etcd_operator_api::member::{ClientCount, OwnCount};
 pub(crate) use etcd_operator_node::sockets::Socket;
-use etcd_operator_node::sockets::{SocketState, parse};
+use etcd_operator_node::sockets::{SocketState, covers, parse};
 
 use crate::args::AgentArgs;
 use crate::problem::Problem;
@@ -64,11 +64,9 @@ pub(crate) fn operator_connections(
 
 /// The socket that listens on the address, or on its port on all addresses.
 pub(crate) fn listener<'a>(sockets: &'a [Socket], address: &SocketAddr) -> Option<&'a Socket> {
-    sockets.iter().find(|socket| {
-        socket.state == SocketState::Listen
-            && socket.local.port() == address.port()
-            && (socket.local.ip() == address.ip() || socket.local.ip().is_unspecified())
-    })
+    sockets
+        .iter()
+        .find(|socket| socket.state == SocketState::Listen && covers(socket.local, *address))
 }
 
 /// All TCP sockets of the node.

@@ -128,10 +128,9 @@ pub(crate) fn encode(pod: &Pod) -> Result<String, Problem> {
     Ok(json + "\n")
 }
 
-/// Decodes JSON, or the YAML that other tools and the first release write.
+/// The pod in a manifest, which may be JSON or YAML.
 pub(crate) fn decode(text: &str) -> Option<Pod> {
-    // A YAML parser would reject or fold some characters that JSON strings may contain.
-    serde_json::from_str(text).ok().or_else(|| serde_yaml_ng::from_str(text).ok())
+    manifests::decode(text)
 }
 
 /// The pods in `dir`, sorted by file name. Like the kubelet, this reads every file whose name does
