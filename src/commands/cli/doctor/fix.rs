@@ -10,7 +10,7 @@ use etcd_operator_command::output::{confirm, errln, printable};
 use etcd_operator_doctor::{Console, Doctor, Repairs, WORK_TIMEOUT};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_plan::diagnosis::repair::refusal;
-use etcd_operator_plan::diagnosis::{Facts, Finding, Repair};
+use etcd_operator_plan::diagnosis::{Facts, Finding, Node, Repair};
 use etcd_operator_plan::sources::Consent;
 use etcd_operator_types::MemberId;
 
@@ -46,6 +46,16 @@ pub(super) enum Repaired {
     AsNewCluster,
 }
 
+/// Whether a snapshot is saved before the repairs.
+enum SnapshotPlan {
+    /// No repair rewrites a database or changes the member list.
+    NotNeeded,
+    /// The snapshot must leave this much of its disk free.
+    Save(DiskReserve),
+    /// The plan says so, and the administrator may go ahead without a snapshot.
+    NoRoom(SpaceError),
+}
+
 impl FixFlags {
     /// The members that `--dead` names. It fails unless all of them may be removed.
     pub(super) fn dead_members(&self, facts: &Facts) -> Result<Vec<MemberId>, DoctorError> {
@@ -62,38 +72,44 @@ impl FixFlags {
         let repairs =
             BTreeSet::from_iter(findings.iter().filter_map(|finding| finding.repair.as_ref()));
         if let Some(node) = facts.node.as_ref().filter(|_| repairs.contains(&Repair::Salvage)) {
-            errln!(
-                "\nPlan, for the etcd of {}:\n  {}",
-                node.origin,
-                Repair::Salvage.describe(facts)
-            );
-            self.confirm()?;
-            doctor.salvage(node, self).await?;
-            errln!("");
+            self.salvage(doctor, facts, node).await?;
             return Ok(Repaired::AsNewCluster);
         }
+        self.repair_in_place(doctor, facts, &repairs).await?;
+        Ok(Repaired::InPlace)
+    }
+
+    async fn salvage(
+        &self,
+        doctor: &Doctor,
+        facts: &Facts,
+        node: &Node,
+    ) -> Result<(), DoctorError> {
+        errln!("\nPlan, for the etcd of {}:\n  {}", node.origin, Repair::Salvage.describe(facts));
+        self.confirm()?;
+        doctor.salvage(node, self).await?;
+        errln!("");
+        Ok(())
+    }
+
+    /// Repairs a cluster that has a quorum. Nothing changes before the plan is confirmed.
+    async fn repair_in_place(
+        &self,
+        doctor: &mut Doctor,
+        facts: &Facts,
+        repairs: &BTreeSet<&Repair>,
+    ) -> Result<(), DoctorError> {
         if let Some(why) = doctor.unknown_owner() {
             let why = format!("it is unknown whether the operator runs this cluster: {why}");
             return Err(DoctorError::Refused(why));
         }
-        let needs_snapshot = repairs.iter().any(|repair| repair.needs_snapshot(facts));
-        let room = needs_snapshot.then(|| room(doctor.snapshots(), facts));
-        let snapshot = room.as_ref().map(|room| match room {
-            Ok(_) => format!("Save and verify a snapshot in {}", self.snapshot_dir.display()),
-            Err(why) => format!("Save NO snapshot, unless you name another --snapshot-dir: {why}"),
-        });
-        let clients = facts.members.iter().filter_map(|member| doctor.client_of(member.listed.id));
-        let urls = Vec::from_iter(clients.map(|client| client.endpoint().to_owned()));
-        errln!("\nPlan, for the etcd at {}:", urls.join(", "));
-        for (number, step) in (1..)
-            .zip(snapshot.into_iter().chain(repairs.iter().map(|repair| repair.describe(facts))))
-        {
-            errln!("  {number}. {step}");
-        }
+        let snapshot = plan_snapshot(doctor.snapshots(), facts, repairs);
+        self.show_plan(doctor, facts, &snapshot, repairs);
         self.confirm()?;
+
         let dir = doctor.snapshots().to_owned();
         let mut run = Repairs::begin(doctor, facts, self).await?;
-        if let Some(Ok(reserve)) = room {
+        if let SnapshotPlan::Save(reserve) = snapshot {
             save_snapshot(&run.voter()?, facts, &dir, &reserve, &self.snapshot_dir).await?;
         }
         for repair in repairs {
@@ -102,7 +118,32 @@ impl FixFlags {
         if run.check_writes().await? {
             errln!("etcd accepts writes.\n");
         }
-        Ok(Repaired::InPlace)
+        Ok(())
+    }
+
+    fn show_plan(
+        &self,
+        doctor: &Doctor,
+        facts: &Facts,
+        snapshot: &SnapshotPlan,
+        repairs: &BTreeSet<&Repair>,
+    ) {
+        let snapshot_step = match snapshot {
+            SnapshotPlan::NotNeeded => None,
+            SnapshotPlan::Save(_) => {
+                Some(format!("Save and verify a snapshot in {}", self.snapshot_dir.display()))
+            }
+            SnapshotPlan::NoRoom(why) => {
+                Some(format!("Save NO snapshot, unless you name another --snapshot-dir: {why}"))
+            }
+        };
+        let repair_steps = repairs.iter().map(|repair| repair.describe(facts));
+        let clients = facts.members.iter().filter_map(|member| doctor.client_of(member.listed.id));
+        let urls = Vec::from_iter(clients.map(|client| client.endpoint().to_owned()));
+        errln!("\nPlan, for the etcd at {}:", urls.join(", "));
+        for (number, step) in (1..).zip(snapshot_step.into_iter().chain(repair_steps)) {
+            errln!("  {number}. {step}");
+        }
     }
 
     fn confirm(&self) -> Result<(), DoctorError> {
@@ -144,14 +185,20 @@ fn removable_member(facts: &Facts, name: &str) -> Result<MemberId, DoctorError> 
     refusal(facts, id).map_or(Ok(id), |why| Err(DoctorError::Refused(why)))
 }
 
-/// The reserve that the snapshot leaves, or why it does not fit. A defragmentation may need as much
-/// again, and the kubelet evicts pods from a disk that is nearly full.
-fn room(dir: &Path, facts: &Facts) -> Result<DiskReserve, SpaceError> {
+/// Decides whether a snapshot is needed, and fits into `dir`. It must leave room, because a
+/// defragmentation may need as much again, and the kubelet evicts pods from a nearly full disk.
+fn plan_snapshot(dir: &Path, facts: &Facts, repairs: &BTreeSet<&Repair>) -> SnapshotPlan {
+    if !repairs.iter().any(|repair| repair.needs_snapshot(facts)) {
+        return SnapshotPlan::NotNeeded;
+    }
     let size = facts.space.databases.iter().map(|db| db.size).max().unwrap_or(0);
     let existing = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     let mut reserve = DiskReserve::new(existing.to_owned(), DiskReserve::EVICTION_PERCENT);
     reserve.bytes += size;
-    reserve.check(size).map(|()| reserve)
+    match reserve.check(size) {
+        Ok(()) => SnapshotPlan::Save(reserve),
+        Err(why) => SnapshotPlan::NoRoom(why),
+    }
 }
 
 async fn save_snapshot(
