@@ -13,5 +13,4 @@ pub mod progress;
 pub mod runtime;
 pub mod usage;
 
-pub use etcd_operator_client::installation::{default_backup, pods};
 pub use etcd_operator_types::links;
