@@ -80,25 +80,19 @@ impl Place {
             }
             keys => keys,
         };
-        let is_locked = keys.is_empty() && cluster.spec.backup_encryption.is_some();
+        let why_no_backup = why_no_backup_is_readable(&cluster, &sources, &keys);
         let members = cluster.status.unwrap_or_default().member_states;
         let usable_nodes = nodes_of_healthy_voters(&members);
-        let on_any_node = |source: Source| {
-            Vec::from_iter(usable_nodes.iter().map(|node| (node.clone(), source.clone())))
-        };
-        if from.is_none() && (sources.is_empty() || is_locked) {
-            let why = if sources.is_empty() {
-                "No continuous backup is being recorded on the nodes"
-            } else {
-                "The backups are encrypted, and there is no --identity"
-            };
+        if from.is_none()
+            && let Some(why) = why_no_backup
+        {
             errln!("{why}, so only etcd's own history of the last minutes is known.");
-            sources = on_any_node(Source::Member);
+            sources = on_each(&usable_nodes, &Source::Member);
         }
         if bucket.is_some()
             && let Some((_, source)) = sources.pop()
         {
-            sources = on_any_node(source);
+            sources = on_each(&usable_nodes, &source);
         }
         sources.retain(|(node, _)| usable_nodes.contains(node));
 
@@ -172,6 +166,25 @@ impl Place {
     pub(crate) fn prefix(&self) -> String {
         format!("/{}", self.flag("etcd-prefix").pop().unwrap_or("registry").trim_matches('/'))
     }
+}
+
+fn why_no_backup_is_readable(
+    cluster: &EtcdCluster,
+    sources: &[(String, Source)],
+    keys: &Identities,
+) -> Option<&'static str> {
+    if sources.is_empty() {
+        Some("No continuous backup is being recorded on the nodes")
+    } else if keys.is_empty() && cluster.spec.backup_encryption.is_some() {
+        Some("The backups are encrypted, and there is no --identity")
+    } else {
+        None
+    }
+}
+
+/// Pairs each node with a source that any node can read, such as a bucket.
+fn on_each(nodes: &[String], source: &Source) -> Vec<(String, Source)> {
+    nodes.iter().map(|node| (node.clone(), source.clone())).collect()
 }
 
 async fn backups_of(
