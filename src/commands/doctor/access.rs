@@ -37,6 +37,33 @@ impl Given {
     pub(crate) fn port(&self) -> Option<u16> {
         url::host_and_port(self.endpoints.first()?)?.1
     }
+
+    /// Reads `--user NAME --password PASSWORD`, or `--user NAME:PASSWORD`.
+    fn login(&self) -> Result<Option<Login>, AccessError> {
+        let Some(user) = &self.user else { return Ok(None) };
+        let (name, password) = match &self.password {
+            Some(password) => (user.as_str(), password.as_str()),
+            None => user.split_once(':').ok_or(AccessError::NoPassword)?,
+        };
+        Ok(Some(Login { name: name.to_owned(), password: password.to_owned() }))
+    }
+
+    /// Reads the files of `--cert` and `--key`.
+    fn identity(&self) -> Result<Option<Identity>, AccessError> {
+        let cert = read_given("--cert", self.cert.as_deref())?;
+        let key = read_given("--key", self.key.as_deref())?;
+        match (cert, key) {
+            (Some(cert), Some(key)) => Ok(Some(Identity { cert, key })),
+            (None, None) => Ok(None),
+            _ => Err(AccessError::IncompleteTls),
+        }
+    }
+}
+
+/// A user of etcd's own authentication.
+struct Login {
+    name: String,
+    password: String,
 }
 
 /// Why what was given cannot be used.
@@ -64,7 +91,7 @@ pub struct Access {
     pub(crate) tls: Option<ClientConfig>,
     /// Why there is no client certificate, although this machine has some.
     pub(crate) tls_error: Option<String>,
-    pub(crate) user: Option<(String, String)>,
+    login: Option<Login>,
     pub(crate) timeout: Duration,
 }
 
@@ -74,53 +101,28 @@ impl Access {
     /// # Errors
     /// When the given credentials cannot be used.
     pub async fn find(root: &Path, given: &Given) -> Result<Self, AccessError> {
-        let machine = Machine::inspect(root, given.port());
-        let is_inside = given.endpoints.is_empty() && machine.enter_network_of_etcd();
-        Self::on(&machine, given, is_inside).await
+        Self::on(&Machine::inspect(root, given.port()), given).await
     }
 
-    /// `is_inside` says whether this thread has entered the network of this machine's etcd.
-    pub(crate) async fn on(
-        machine: &Machine,
-        given: &Given,
-        is_inside: bool,
-    ) -> Result<Self, AccessError> {
+    /// Without `--endpoints`, this may move the calling thread into the network of etcd's container.
+    pub(crate) async fn on(machine: &Machine, given: &Given) -> Result<Self, AccessError> {
         let is_local = given.endpoints.is_empty();
-        let (endpoints, source) = match (&machine.etcd, &machine.api_server) {
-            _ if !is_local => (given.endpoints.clone(), "--endpoints".to_owned()),
-            // Try no endpoint. This stopped etcd's URLs are unknown, and the default URL could only
-            // lead to another etcd.
-            (Some(etcd), _) if etcd.program.config_error.is_some() && !etcd.program.is_running => {
-                (Vec::new(), etcd.program.origin.clone())
-            }
-            (Some(etcd), _) => {
-                let mut urls = etcd.program.client_urls();
-                // Drop the loopback URLs of an etcd in a container whose network this thread has
-                // not entered. They would lead to another etcd.
-                urls.retain(|url| {
-                    is_inside || !machine.is_in_other_network() || !url::is_loopback(url)
-                });
-                (urls, etcd.program.origin.clone())
-            }
-            (None, Some(server)) => {
-                (server.list("etcd-servers"), format!("the API server, {}", server.origin))
-            }
-            // With `--root`, do not try the default port: whatever listens there has nothing to do
-            // with the mounted machine's files.
-            (None, None) if !machine.is_own() => (Vec::new(), "--root".to_owned()),
-            (None, None) => (vec!["127.0.0.1:2379".into()], "etcdctl's default".to_owned()),
+        let Endpoints { urls, source } = if is_local {
+            Endpoints::of_machine(machine)
+        } else {
+            Endpoints { urls: given.endpoints.clone(), source: "--endpoints".into() }
         };
-        let user = match (&given.user, &given.password) {
-            (Some(name), Some(password)) => Some((name.as_str(), password.as_str())),
-            (Some(both), None) => Some(both.split_once(':').ok_or(AccessError::NoPassword)?),
-            (None, _) => None,
+        let mut access = Self {
+            endpoints: urls,
+            source,
+            is_local,
+            tls: None,
+            tls_error: None,
+            login: given.login()?,
+            timeout: given.timeout,
         };
-        let user = user.map(|(name, password)| (name.to_owned(), password.to_owned()));
-        let timeout = given.timeout;
-        let mut access =
-            Self { endpoints, source, is_local, tls: None, tls_error: None, user, timeout };
         let configs = access.configs(given, machine)?;
-        access.choose(configs, is_local && machine.etcd.is_some()).await;
+        access.choose(configs, machine).await;
         Ok(access)
     }
 
@@ -130,24 +132,31 @@ impl Access {
     /// When the endpoint cannot be used, or the login fails.
     pub async fn connect(&self, url: &str) -> Result<EtcdClient, EtcdError> {
         let client = EtcdClient::like_etcdctl(url, self.tls.clone()).await?;
-        match &self.user {
-            Some((name, password)) => client.log_in(name, password).await,
+        match &self.login {
+            Some(Login { name, password }) => client.log_in(name, password).await,
             None => Ok(client),
         }
     }
 
     /// Keeps the first TLS configuration that etcd accepts. If all endpoints are URLs of one etcd,
     /// it also keeps only the first that works.
-    async fn choose(&mut self, configs: Vec<ClientConfig>, is_one_etcd: bool) {
+    async fn choose(&mut self, configs: Vec<ClientConfig>, machine: &Machine) {
+        let is_one_etcd = self.is_local && machine.etcd.is_some();
         self.tls = configs.first().cloned();
         if configs.len() <= 1 && (!is_one_etcd || self.endpoints.len() <= 1) {
             return;
         }
-        for tls in configs.into_iter().map(Some).chain(self.tls.is_none().then_some(None)) {
+        let mut attempts = Vec::from_iter(configs.into_iter().map(Some));
+        if attempts.is_empty() {
+            // Without TLS, there is still an endpoint to choose.
+            attempts.push(None);
+        }
+        for tls in attempts {
             let ask = async |url: &String| {
                 let client = EtcdClient::like_etcdctl(url, tls.clone()).await?;
                 match client.stale_member_list(self.timeout).await {
                     Err(error) if error.kind() != ErrorKind::Denied => Err(error),
+                    // A denial by etcd's authentication shows that the connection works.
                     Ok(_) | Err(_) => Ok(()),
                 }
             };
@@ -159,6 +168,7 @@ impl Access {
                 self.tls = tls;
                 return;
             }
+            // Another certificate can help only if this one was rejected.
             if !results.iter().filter_map(|result| result.as_ref().err()).any(is_rejection) {
                 return;
             }
@@ -171,38 +181,24 @@ impl Access {
         given: &Given,
         machine: &Machine,
     ) -> Result<Vec<ClientConfig>, AccessError> {
-        let own = match (
-            read_given("--cert", given.cert.as_deref())?,
-            read_given("--key", given.key.as_deref())?,
-        ) {
-            (Some(cert), Some(key)) => Some((cert, key)),
-            (None, None) => None,
-            _ => return Err(AccessError::IncompleteTls),
-        };
+        let own = given.identity()?;
         let ca = read_given("--cacert", given.cacert.as_deref())?;
-        let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
         let has_tls_flags = ca.is_some() || own.is_some() || given.insecure_skip_tls_verify;
-        // An endpoint without a scheme uses TLS if this machine's etcd uses TLS at that address.
-        let etcd = machine.etcd.as_ref().map(|etcd| &etcd.program);
-        let local = etcd.iter().flat_map(|etcd| etcd.client_urls());
-        let mut local = local.filter(|url| self.endpoints.contains(&url::authority(url)));
-        if !has_tls_flags
-            && !self.endpoints.iter().any(is_secure)
-            && !local.any(|url| is_secure(&url))
-        {
+        if !has_tls_flags && !self.has_tls_endpoint(machine) {
             return Ok(Vec::new());
         }
         let identities = match own {
             Some(identity) => vec![Some(identity)],
             None => self.identities_on(machine),
         };
+        let etcd = machine.etcd.as_ref().map(|etcd| &etcd.program);
         // With `--auto-tls` each member signs its own certificate, so none can be verified.
         let is_automatic =
             etcd.is_some_and(|etcd| etcd.is_set("auto-tls") && etcd.get("cert-file").is_none());
         let is_unverified = given.insecure_skip_tls_verify || is_automatic && self.is_local;
         let mut configs = Vec::new();
         for own in &identities {
-            let own = own.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice()));
+            let own = own.as_ref().map(Identity::as_pair);
             configs.extend(match &ca {
                 _ if is_unverified => Some(insecure_client_config(own)?),
                 Some(ca) => Some(client_config(ca, own)?),
@@ -211,6 +207,15 @@ impl Access {
             });
         }
         Ok(configs)
+    }
+
+    /// An endpoint without a scheme uses TLS if this machine's etcd uses TLS at that address.
+    fn has_tls_endpoint(&self, machine: &Machine) -> bool {
+        let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
+        let mut local_urls = machine.etcd.iter().flat_map(|etcd| etcd.program.client_urls());
+        self.endpoints.iter().any(is_secure)
+            || local_urls
+                .any(|url| is_secure(&url) && self.endpoints.contains(&url::authority(&url)))
     }
 
     /// The machine's usable client certificates, and then `None` for a call without one.
@@ -222,6 +227,46 @@ impl Access {
             self.tls_error = Some(error.to_string());
         }
         found.into_iter().flatten().map(Some).chain([None]).collect()
+    }
+}
+
+/// The client URLs to start from.
+struct Endpoints {
+    urls: Vec<String>,
+    /// Where they come from, for messages.
+    source: String,
+}
+
+impl Endpoints {
+    /// Enters the network of the machine's etcd if it can, and returns the URLs that are valid then.
+    fn of_machine(machine: &Machine) -> Self {
+        let has_entered = machine.enter_network_of_etcd();
+        let etcd = machine.etcd.as_ref().map(|etcd| &etcd.program);
+        match (etcd, &machine.api_server) {
+            // Try no endpoint. This stopped etcd's URLs are unknown, and the default URL could only
+            // lead to another etcd.
+            (Some(etcd), _) if etcd.config_error.is_some() && !etcd.is_running => {
+                Self { urls: Vec::new(), source: etcd.origin.clone() }
+            }
+            (Some(etcd), _) => {
+                let mut urls = etcd.client_urls();
+                // From outside of a container's network, its loopback URLs lead to another etcd.
+                if !has_entered && machine.is_in_other_network() {
+                    urls.retain(|url| !url::is_loopback(url));
+                }
+                Self { urls, source: etcd.origin.clone() }
+            }
+            (None, Some(server)) => Self {
+                urls: server.list("etcd-servers"),
+                source: format!("the API server, {}", server.origin),
+            },
+            // With `--root`, do not try the default port: whatever listens there has nothing to do
+            // with the mounted machine's files.
+            (None, None) if !machine.is_own() => Self { urls: Vec::new(), source: "--root".into() },
+            (None, None) => {
+                Self { urls: vec!["127.0.0.1:2379".into()], source: "etcdctl's default".into() }
+            }
+        }
     }
 }
 

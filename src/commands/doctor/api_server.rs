@@ -43,10 +43,7 @@ pub(crate) async fn fault(
         server.process.is_some_and(|id| !machine.path(format!("/proc/{id}/root")).exists());
     let pods = machine.pods_of("kube-apiserver");
     let server = if has_exited { pods.first()? } else { server };
-    match dial(server, access.timeout).await {
-        Some((flag, error)) => Some(ApiServerFault::CannotConnect { flag, error }),
-        None => not_running(machine, pods.first()?),
-    }
+    cannot_connect(server, access.timeout).await.or_else(|| not_running(machine, pods.first()?))
 }
 
 fn not_running(machine: &Machine, pod: &Program) -> Option<ApiServerFault> {
@@ -67,13 +64,14 @@ fn not_running(machine: &Machine, pod: &Program) -> Option<ApiServerFault> {
 
 /// Calls etcd with the API server's flags, and returns the flag at fault with the error. One
 /// endpoint that works is enough, because `--etcd-servers` may name former and future members.
-async fn dial(server: &Program, timeout: Duration) -> Option<(&'static str, String)> {
+async fn cannot_connect(server: &Program, timeout: Duration) -> Option<ApiServerFault> {
     for flag in TLS_FLAGS {
         let Some(file) = server.file(flag) else { continue };
         if let Err(error) = std::fs::File::open(&file.path) {
             // The API server may be able to read a file that this command cannot.
             let is_missing = error.kind() == io::ErrorKind::NotFound;
-            return is_missing.then(|| (flag, format!("{} does not exist", file.shown)));
+            let error = format!("{} does not exist", file.shown);
+            return is_missing.then_some(ApiServerFault::CannotConnect { flag, error });
         }
     }
     let has_tls_flag = TLS_FLAGS.into_iter().any(|flag| server.get(flag).is_some());
@@ -92,7 +90,7 @@ async fn dial(server: &Program, timeout: Duration) -> Option<(&'static str, Stri
     }
     let error = errors.iter().find(|error| is_rejection(error)).or(errors.first())?;
     let flag = if tls.is_none() { "etcd-cafile" } else { flag_at_fault(error) };
-    Some((flag, brief(error)))
+    Some(ApiServerFault::CannotConnect { flag, error: brief(error) })
 }
 
 fn flag_at_fault(error: &EtcdError) -> &'static str {

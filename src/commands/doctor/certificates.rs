@@ -44,7 +44,7 @@ pub(crate) fn add(machine: &Machine, facts: &mut Facts) -> Vec<String> {
         named_by(api_server, "etcd-cafile", Signer::Itself),
     ];
     let config_error = etcd.and_then(|etcd| etcd.config_error.as_ref());
-    let mut unread = Vec::from_iter(config_error.map(|(path, _)| path.clone()));
+    let mut unread = Vec::from_iter(config_error.map(|config| config.path.clone()));
     let of_kubelet = missed_rotation(machine, facts.now);
     let all =
         of_kubeadm(machine).into_iter().chain(by_flags.into_iter().flatten()).chain(of_kubelet);
@@ -69,7 +69,7 @@ fn named_by(program: Option<&Program>, flag: &str, signer: Signer) -> Option<Fou
     Some(Found { path: file.shown, expires_at, signer })
 }
 
-/// kubeadm's certificates, if it has set up this machine's API server, whoever runs etcd.
+/// kubeadm's certificates, if it has set up this machine's API server, even if etcd is external.
 fn of_kubeadm(machine: &Machine) -> Vec<Found> {
     let manifest = machine.path(Path::new(STATIC_PODS).join("kube-apiserver.yaml"));
     let api_server = Manifest::read(&manifest).ok().flatten();

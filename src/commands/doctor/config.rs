@@ -1,4 +1,7 @@
 //! Reads etcd's `--config-file` as etcd does: JSON, or the first document of YAML 1.1.
+//!
+//! The keys are the names of the flags, apart from those for TLS: `--peer-cert-file` is `cert-file` in
+//! the section `peer-transport-security`.
 
 use std::io;
 use std::path::Path;
@@ -6,6 +9,13 @@ use std::path::Path;
 use etcd_operator_node::kubeadm::decode_yaml;
 use serde::de::{Deserialize as _, IgnoredAny};
 use serde_json::Value;
+
+/// A configuration file whose settings are unknown.
+pub(crate) struct UnusableConfig {
+    /// Its path for messages.
+    pub(crate) path: String,
+    pub(crate) error: ConfigError,
+}
 
 /// Why the settings in a configuration file are unknown.
 #[derive(Debug, thiserror::Error)]

@@ -1,4 +1,7 @@
 //! Finds an etcd whose container has stopped. It reads Docker's files, so the daemon may be down.
+//!
+//! Docker has a directory for each container, with its state in `config.v2.json` and its output in
+//! `ID-json.log`. The etcd that has exited last is reported, with its exit code and its last error.
 
 use std::path::{Path, PathBuf};
 

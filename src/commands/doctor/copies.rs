@@ -6,12 +6,13 @@
 use std::path::{Path, PathBuf};
 
 use etcd_operator_node::control_plane::manifests;
+use etcd_operator_plan::diagnosis::ManifestCopy;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::local::{Machine, STATIC_PODS};
 
-/// The path of each copy, with the file name of its original.
-pub(crate) fn on_machine(machine: &Machine) -> Vec<(String, String)> {
+/// The copies of the manifests of etcd, of the API server, and of the operator's members.
+pub(crate) fn on_machine(machine: &Machine) -> Vec<ManifestCopy> {
     let mut copies = of_pod(machine, "kube-system", "etcd");
     copies.extend(of_pod(machine, "kube-system", "kube-apiserver"));
     for cluster in machine.clusters() {
@@ -22,14 +23,17 @@ pub(crate) fn on_machine(machine: &Machine) -> Vec<(String, String)> {
     copies
 }
 
-fn of_pod(machine: &Machine, namespace: &str, pod: &str) -> Vec<(String, String)> {
+fn of_pod(machine: &Machine, namespace: &str, pod: &str) -> Vec<ManifestCopy> {
     let manifest = machine.path(format!("{STATIC_PODS}/{pod}.yaml"));
     let mut copies = of_manifest(&manifest, namespace, pod);
     // Other installers name the file differently. The first file then counts as the original.
     let original = if manifest.exists() || copies.is_empty() { manifest } else { copies.remove(0) };
     copies
         .iter()
-        .map(|copy| (format!("{STATIC_PODS}/{}", file_name(copy)), file_name(&original)))
+        .map(|copy| ManifestCopy {
+            path: format!("{STATIC_PODS}/{}", file_name(copy)),
+            original: file_name(&original),
+        })
         .collect()
 }
 

@@ -16,7 +16,7 @@ use crate::local::{Machine, Program};
 const SYSTEM_CAS: [&str; 2] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt"];
 
-/// The CAs with which this machine verifies etcd, or else the system's.
+/// The CAs with which this machine verifies etcd, followed by the system's, in PEM.
 pub(crate) fn trusted(machine: &Machine) -> Vec<u8> {
     let etcd = machine.etcd.as_ref().map(|etcd| &etcd.program);
     let named = [
@@ -44,7 +44,17 @@ pub(crate) enum FileError {
 }
 
 /// A certificate and its key, in PEM.
-pub(crate) type Identity = (Vec<u8>, Vec<u8>);
+pub(crate) struct Identity {
+    pub(crate) cert: Vec<u8>,
+    pub(crate) key: Vec<u8>,
+}
+
+impl Identity {
+    /// The form that a TLS configuration takes.
+    pub(crate) fn as_pair(&self) -> (&[u8], &[u8]) {
+        (self.cert.as_slice(), self.key.as_slice())
+    }
+}
 
 /// The certificates on this machine that etcd may accept from a client, the likeliest first.
 pub(crate) fn client_certificates(machine: &Machine) -> Vec<Result<Identity, FileError>> {
@@ -86,7 +96,7 @@ fn identity(cert: &Path, key: &Path) -> Result<Identity, FileError> {
         Some(end) if Timestamp::from_seconds(*end) <= clock::now() => {
             Err(FileError::Expired(name(cert)))
         }
-        Some(_) | None => Ok((chain, secret)),
+        Some(_) | None => Ok(Identity { cert: chain, key: secret }),
     }
 }
 
@@ -95,7 +105,7 @@ fn identity(cert: &Path, key: &Path) -> Result<Identity, FileError> {
 pub(crate) fn as_client(program: &Program, [ca, cert, key]: [&str; 3]) -> Option<ClientConfig> {
     let files = program.file(cert).zip(program.file(key));
     let own = files.and_then(|(cert, key)| identity(&cert.path, &key.path).ok());
-    let own = own.as_ref().map(|(cert, key)| (cert.as_slice(), key.as_slice()));
+    let own = own.as_ref().map(Identity::as_pair);
     match program.file(ca).and_then(|file| std::fs::read(file.path).ok()) {
         Some(ca) => client_config(&ca, own).ok(),
         None => insecure_client_config(own).ok(),

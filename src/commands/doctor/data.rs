@@ -9,7 +9,7 @@ use std::time::Duration;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, MemberStatus};
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
-use etcd_operator_plan::diagnosis::{Facts, Sampled};
+use etcd_operator_plan::diagnosis::{DataHash, Facts, Member, Sampled};
 
 use crate::cluster::{Cluster, brief};
 
@@ -26,30 +26,37 @@ enum HashScope {
     OneRevision,
 }
 
+/// A voter that has just reported its status.
+struct Voter<'a> {
+    member: &'a mut Member,
+    client: EtcdClient,
+    status: MemberStatus,
+}
+
 /// Completes `data` of each voter that responds.
 pub(crate) async fn compare(cluster: &Cluster, facts: &mut Facts) {
     let timeout = cluster.access.timeout;
-    let mut asked = Vec::new();
+    let mut voters = Vec::new();
     for member in facts.members.iter_mut().filter(|member| member.data.is_some()) {
         let Some(client) = cluster.client_of(member.listed.id) else { continue };
         match client.status(timeout).await {
-            Ok(status) => asked.push((&mut member.data, client, status)),
+            Ok(status) => voters.push(Voter { member, client, status }),
             Err(error) => member.data = Some(Err(brief(&error))),
         }
     }
-    let revision = asked.iter().map(|(.., status)| status.revision).min().unwrap_or(0);
-    let is_alone = asked.len() == 1;
-    let are_small = asked.iter().all(|(.., status)| status.db_size <= LARGEST_HASHED);
+    let revision = voters.iter().map(|voter| voter.status.revision).min().unwrap_or(0);
+    let is_alone = voters.len() == 1;
+    let are_small = voters.iter().all(|voter| voter.status.db_size <= LARGEST_HASHED);
     let scope = if are_small { HashScope::AllKeys } else { HashScope::OneRevision };
-    for (data, client, status) in asked {
-        let Some(Ok(sampled)) = data else { continue };
-        sampled.later.1 = status.revision;
+    for Voter { member, client, status } in voters {
+        let Some(Ok(sampled)) = &mut member.data else { continue };
+        sampled.later.revision = status.revision;
         if !is_alone {
             match count_and_hash(&client, &status, revision, scope, timeout, sampled).await {
                 // This member has compacted the common revision, so another member is far behind.
                 // That is no error: the comparison of the revisions shows it.
                 Err(error) if error.kind() == ErrorKind::Compacted => {}
-                Err(error) => *data = Some(Err(brief(&error))),
+                Err(error) => member.data = Some(Err(brief(&error))),
                 Ok(()) => {}
             }
         }
@@ -69,19 +76,18 @@ async fn count_and_hash(
         && let Ok(hash) = client.hash_kv(revision).await
     {
         // Only hashes of the same compaction and the same version are comparable.
-        let what = format!("etcd {} since {}", status.version, hash.compact_revision);
-        sampled.hash = Some((what, hash.hash.into()));
+        let scope = format!("etcd {} since {}", status.version, hash.compact_revision);
+        sampled.hash = Some(DataHash { scope, value: hash.hash.into() });
     } else if let Some(Ok(first)) =
         clock::within(EVENT_TIMEOUT, async { client.changes(revision).await?.next().await }).await
     {
         let mut hasher = DefaultHasher::new();
         // Hash only the puts. A compaction at that revision may have removed its deletions.
-        first
-            .events
-            .iter()
-            .filter(|event| !event.is_deletion)
-            .for_each(|event| event.record.hash(&mut hasher));
-        sampled.hash = Some((format!("revision {}", first.number), hasher.finish()));
+        for put in first.events.iter().filter(|event| !event.is_deletion) {
+            put.record.hash(&mut hasher);
+        }
+        let scope = format!("revision {}", first.number);
+        sampled.hash = Some(DataHash { scope, value: hasher.finish() });
     }
     Ok(())
 }

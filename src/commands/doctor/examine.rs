@@ -1,5 +1,8 @@
 //! Gathers the facts for a diagnosis: first from the members, then from their data, and then from this
 //! machine if it belongs to the cluster.
+//!
+//! [`Doctor`] is the entry point of this crate. It inspects the machine and chooses the credentials
+//! once, and can then observe the cluster any number of times, as a repair does between its steps.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -34,8 +37,7 @@ impl Doctor {
     /// When the given credentials cannot be used.
     pub async fn new(root: &Path, given: &Given, snapshots: &Path) -> Result<Self, AccessError> {
         let machine = Machine::inspect(root, given.port());
-        let is_inside = given.endpoints.is_empty() && machine.enter_network_of_etcd();
-        let access = Access::on(&machine, given, is_inside).await?;
+        let access = Access::on(&machine, given).await?;
         Ok(Self { snapshots: machine.path(snapshots), cluster: Cluster::new(access), machine })
     }
 
@@ -70,19 +72,24 @@ impl Doctor {
         if self.cluster.access.is_local || self.local().is_some() {
             node::examine(&self.machine, &self.cluster, &self.snapshots, &mut facts).await;
         }
-        // The whole file is read, so that is done only when the answer matters.
+        // Measuring the usage reads the whole database, so it is done only if space is short.
         let is_full = |problem| matches!(problem, Problem::NoSpace | Problem::NearQuota);
         if diagnose(&facts).iter().any(|finding| is_full(finding.problem)) {
-            match self.local().and_then(node::usage) {
-                Some(usage) => {
-                    facts.space.top_consumer =
-                        usage.top_consumer(Share::bytes).map(|top| top.to_string());
-                    facts.has_history = Some(usage.total.old_bytes > usage.total.bytes() / 10);
-                }
-                None => facts.has_history = data::has_history(&self.cluster, &facts).await,
-            }
+            self.add_usage(&mut facts).await;
         }
         facts
+    }
+
+    /// Adds what takes the most space, and whether a compaction would free much.
+    async fn add_usage(&self, facts: &mut Facts) {
+        match self.local().and_then(node::usage) {
+            Some(usage) => {
+                facts.space.top_consumer =
+                    usage.top_consumer(Share::bytes).map(|top| top.to_string());
+                facts.has_history = Some(usage.total.old_bytes > usage.total.bytes() / 10);
+            }
+            None => facts.has_history = data::has_history(&self.cluster, facts).await,
+        }
     }
 
     /// Observes the members for `time`, between two steps of a repair. That is too short to judge

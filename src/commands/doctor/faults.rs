@@ -22,13 +22,16 @@ use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{Facts, Fault, Listing, Member, Node};
 use etcd_operator_types::{KeeperPhase, KeeperReason, url};
 
-use crate::config::ConfigError;
+use crate::config::{ConfigError, UnusableConfig};
 use crate::containers;
 use crate::local::{Local, Machine, Program, Runner, children};
 use crate::logs::last_run;
 
 /// etcd reserves this many of its file descriptors for itself. Clients may use the rest.
 const RESERVED_FILES: u64 = 150;
+/// The permission bits of a file's group and of all other users.
+const WRITABLE_BY_NON_OWNERS: u32 = 0o022;
+const READABLE_BY_NON_OWNERS: u32 = 0o044;
 /// etcd's flags that name its certificates and keys.
 pub(crate) const FILES: [&str; 6] = [
     "cert-file",
@@ -43,28 +46,59 @@ pub(crate) const FILES: [&str; 6] = [
 pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) {
     let Some(local) = &machine.etcd else {
         let fault = missing_manifest(machine, facts).or_else(|| stopped_container(machine, facts));
-        return node.faults.extend(fault);
+        node.faults.extend(fault);
+        return;
     };
     // Stop here if etcd's settings are unknown. The other checks would look in the wrong places.
-    if let Some((path, error)) = &local.program.config_error {
+    if let Some(UnusableConfig { path, error }) = &local.program.config_error {
         node.database = Some(Err(format!("its configuration file {path} cannot be read: {error}")));
         node.may_serve = local.program.is_running;
-        return node.faults.extend(unusable_configuration(&local.program, path, error));
+        node.faults.extend(unusable_configuration(&local.program, path, error));
+        return;
     }
     let own = facts.members.iter().find(|member| Some(member.listed.id) == node.member);
     node.may_serve = may_serve(facts, local, own, node);
     if let Some(file) = deleted_database(machine, local) {
-        return node.faults.push(Fault::Deleted(file));
+        node.faults.push(Fault::Deleted(file));
+        return;
     }
     if node.may_serve {
         verify_live_database(local, node);
-        return;
+    } else {
+        explain_outage(machine, facts, local, own, last_run(log), node);
     }
+}
+
+/// Adds the faults of an etcd that does not serve. `own` is its entry in the member list.
+fn explain_outage(
+    machine: &Machine,
+    facts: &Facts,
+    local: &Local,
+    own: Option<&Member>,
+    log: &str,
+    node: &mut Node,
+) {
     node.has_stored_no_space_alarm = has_no_space_alarm(&local.program.database());
-    let log = last_run(log);
-    let data = fault_of_data(facts, local, own, log);
-    let is_removed = matches!(data, Some(Fault::Removed));
-    node.database = Some(match &local.data {
+    let of_data = fault_of_data(facts, local, own, log);
+    node.database = Some(check_stopped_database(local, of_data.as_ref()));
+    node.faults.extend(missing_address_or_file(&local.program));
+    node.faults.extend(no_access(machine, local));
+    node.faults.extend(of_data);
+    node.faults.extend(too_many_connections(machine, local));
+    let has_quorum = facts.listing == Listing::Linearizable;
+    // Without a quorum, an etcd that has just started does not respond yet.
+    let may_wait = node.process.is_some() && !has_quorum && facts.members.len() > 1;
+    if node.faults.is_empty() && !may_wait {
+        // Blame the log's last error only if etcd has exited. A running etcd has survived it.
+        let logged = || logged_error(log).filter(|_| node.process.is_none());
+        node.faults.push(keeper_report(local).or_else(logged).unwrap_or(Fault::Unexplained));
+    }
+}
+
+/// Whether the database of an etcd that does not serve could be examined, or why not.
+fn check_stopped_database(local: &Local, fault: Option<&Fault>) -> Result<(), String> {
+    let is_removed = matches!(fault, Some(Fault::Removed));
+    match &local.data {
         Some(DataDir::Intact(_)) if is_removed => Err("its member was removed".into()),
         // `fault_of_data` finds no damage in a file that it cannot open, so check that too.
         Some(DataDir::Intact(_)) => Db::open(&local.program.database())
@@ -72,18 +106,6 @@ pub(crate) fn add(machine: &Machine, facts: &Facts, log: &str, node: &mut Node) 
             .map_err(|error| format!("the database {error}")),
         Some(DataDir::Empty | DataDir::Damaged(_)) => Err("it has no intact data".into()),
         None => Err("its data directory cannot be read; run this command as root".into()),
-    });
-    node.faults.extend(
-        [configuration(&local.program), no_access(machine, local), data].into_iter().flatten(),
-    );
-    node.faults.extend(too_many_connections(machine, local));
-    let has_quorum = facts.listing == Listing::Linearizable;
-    // Without a quorum, an etcd that has just started does not respond yet.
-    let may_wait = node.process.is_some() && !has_quorum && facts.members.len() > 1;
-    if node.faults.is_empty() && !may_wait {
-        // Blame the log's last error only if etcd has exited. A running etcd has survived it.
-        let logged = || logged(log).filter(|_| node.process.is_none());
-        node.faults.push(keeper(local).or_else(logged).unwrap_or(Fault::Unexplained));
     }
 }
 
@@ -94,7 +116,7 @@ fn may_serve(facts: &Facts, local: &Local, own: Option<&Member>, node: &Node) ->
         return true;
     }
     let rejects_us =
-        matches!(facts.listing, Listing::Denied(_)) || own.is_some_and(|own| own.is_distrusted);
+        matches!(facts.listing, Listing::Denied(_)) || own.is_some_and(|own| own.cannot_be_asked);
     let is_unidentified =
         facts.listing == Listing::Linearizable && own.is_none() && local.owner.is_none();
     node.process.is_some() && (rejects_us || is_unidentified)
@@ -139,20 +161,30 @@ fn has_no_space_alarm(database: &Path) -> bool {
     Db::open(database).and_then(|db| db.records::<DbError>(b"alarm", note)).is_ok() && is_raised
 }
 
-/// The files that its process has open, each with its link in `/proc`.
-fn open_files(machine: &Machine, local: &Local) -> Vec<(PathBuf, PathBuf)> {
-    let links = local.program.process.map(|_| children(&machine.proc_of_etcd().join("fd")));
-    links.into_iter().flatten().filter_map(|link| Some((link.read_link().ok()?, link))).collect()
+/// A file descriptor of etcd's process.
+struct OpenFile {
+    /// Its link in `/proc`.
+    link: PathBuf,
+    target: PathBuf,
+}
+
+fn open_files(machine: &Machine, local: &Local) -> Vec<OpenFile> {
+    if local.program.process.is_none() {
+        return Vec::new();
+    }
+    let links = children(&machine.proc_of_etcd().join("fd")).into_iter();
+    links.filter_map(|link| Some(OpenFile { target: link.read_link().ok()?, link })).collect()
 }
 
 /// The link in `/proc` to a database that was deleted while etcd has it open. A defragmentation
 /// briefly leaves a deleted file open too, so this counts only if no new file has taken its place.
 fn deleted_database(machine: &Machine, local: &Local) -> Option<String> {
     let mut files = open_files(machine, local).into_iter();
-    let (_, link) = files.find(|(file, _)| file.ends_with("snap/db (deleted)"))?;
-    (!local.program.database().exists()).then(|| link.display().to_string())
+    let deleted = files.find(|file| file.target.ends_with("snap/db (deleted)"))?;
+    (!local.program.database().exists()).then(|| deleted.link.display().to_string())
 }
 
+/// Finds that clients have used up etcd's file descriptors, and names the one with the most.
 fn too_many_connections(machine: &Machine, local: &Local) -> Option<Fault> {
     let proc = machine.proc_of_etcd();
     let open = open_files(machine, local);
@@ -164,7 +196,8 @@ fn too_many_connections(machine: &Machine, local: &Local) -> Option<Fault> {
     let mut clients =
         Vec::from_iter(ports.into_iter().flat_map(|port| clients_of_port(&proc, port)));
     clients.sort_unstable();
-    let client = clients.chunk_by(|a, b| a == b).max_by_key(|same| same.len())?.first().copied();
+    let by_client = clients.chunk_by(|first, second| first == second);
+    let client = by_client.max_by_key(|connections| connections.len())?.first().copied();
     let is_full = open.len().min(clients.len()) as u64 + RESERVED_FILES >= limit;
     is_full.then_some(Fault::TooManyConnections { limit, client })
 }
@@ -196,7 +229,7 @@ fn unusable_configuration(etcd: &Program, path: &str, error: &ConfigError) -> Op
         ConfigError::Invalid(error) => {
             Some(Fault::InvalidConfiguration { path, error: error.clone() })
         }
-        // A missing file is no fault while etcd runs, because it may be written anew at each start.
+        // A missing file is no fault while etcd runs, because it may be generated at each start.
         ConfigError::Unreadable(error) => {
             let is_missing = error.kind() == std::io::ErrorKind::NotFound && !etcd.is_running;
             is_missing.then_some(Fault::MissingFile { path, flag: "config-file" })
@@ -204,7 +237,7 @@ fn unusable_configuration(etcd: &Program, path: &str, error: &ConfigError) -> Op
     }
 }
 
-fn configuration(etcd: &Program) -> Option<Fault> {
+fn missing_address_or_file(etcd: &Program) -> Option<Fault> {
     let listeners = [etcd.list("listen-peer-urls"), etcd.list("listen-client-urls")].concat();
     let mut addresses =
         listeners.iter().filter_map(|url| url::address(url)).map(|address| address.ip());
@@ -223,11 +256,7 @@ fn configuration(etcd: &Program) -> Option<Fault> {
 /// Groups and ACLs are left to etcd's own error.
 fn no_access(machine: &Machine, local: &Local) -> Option<Fault> {
     let user = local.program.user.as_ref().filter(|user| *user != "root")?;
-    let accounts = std::fs::read_to_string(machine.path("/etc/passwd")).unwrap_or_default();
-    let id_in =
-        |line: &str| line.strip_prefix(&format!("{user}:"))?.split(':').nth(1)?.parse().ok();
-    let id: u32 =
-        user.parse().ok().or_else(|| accounts.lines().find_map(id_in)).filter(|id| *id != 0)?;
+    let id = user_id(machine, user).filter(|id| *id != 0)?;
     let lacks = |path: &Path, bits: u32| {
         path.metadata().is_ok_and(|file| file.uid() != id && file.mode() & bits == 0)
     };
@@ -236,12 +265,23 @@ fn no_access(machine: &Machine, local: &Local) -> Option<Fault> {
     let data = [dir.path.clone(), member.clone(), local.program.database()].into_iter();
     let mut data = data.chain(children(&member)).chain(children(&member.join("wal")));
     let mut keys = FILES.iter().filter_map(|flag| local.program.file(flag));
-    let file = if data.any(|path| lacks(&path, 0o022)) {
+    let file = if data.any(|path| lacks(&path, WRITABLE_BY_NON_OWNERS)) {
         dir
     } else {
-        keys.find(|key| lacks(&key.path, 0o044))?
+        keys.find(|key| lacks(&key.path, READABLE_BY_NON_OWNERS))?
     };
     Some(Fault::NoAccess { path: file.shown, user: user.clone() })
+}
+
+/// The ID of a user that is given by number or by name.
+fn user_id(machine: &Machine, user: &str) -> Option<u32> {
+    if let Ok(id) = user.parse() {
+        return Some(id);
+    }
+    let accounts = std::fs::read_to_string(machine.path("/etc/passwd")).ok()?;
+    // Each line starts with `NAME:PASSWORD:ID`.
+    let prefix = format!("{user}:");
+    accounts.lines().find_map(|line| line.strip_prefix(&prefix)?.split(':').nth(1)?.parse().ok())
 }
 
 /// Whether the data directory has only what a failed first start leaves. etcd creates an empty
@@ -284,7 +324,7 @@ fn logged_damage(log: &str) -> Option<String> {
     })
 }
 
-fn keeper(local: &Local) -> Option<Fault> {
+fn keeper_report(local: &Local) -> Option<Fault> {
     let Runner::Keeper(dir) = &local.runner else { return None };
     let state = files::read::<State>(&Paths::of(dir.clone(), dir.clone()).state()).ok()??;
     // A keeper that was killed together with its etcd has left the phase Running.
@@ -295,7 +335,7 @@ fn keeper(local: &Local) -> Option<Fault> {
         .then_some(Fault::Keeper { reason: state.reason, message: state.message })
 }
 
-fn logged(log: &str) -> Option<Fault> {
+fn logged_error(log: &str) -> Option<Fault> {
     // Go's parser of flags prints its errors as plain text.
     let is_about_flag =
         |line: &&str| line.starts_with("flag provided but") || line.starts_with("invalid value ");

@@ -1,5 +1,8 @@
 //! Compares the kubeconfig of the running kubelet with its machine, whose address or host name may
 //! have changed at a reboot. The kubelet's key is not used.
+//!
+//! There are two checks: whether its `server` accepts a TCP connection, and whether its client
+//! certificate is for the Node name that the kubelet would take now.
 
 use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};

@@ -7,7 +7,9 @@
 
 use etcd_operator_etcd::client::{self, MemberStatus};
 use etcd_operator_etcd::metrics::Metrics;
-use etcd_operator_plan::diagnosis::{Certificate, Facts, Member, Process, Sampled, Signer};
+use etcd_operator_plan::diagnosis::{
+    Applied, Certificate, Committed, Facts, Member, Process, Sampled, Signer, Stalls,
+};
 use etcd_operator_plan::{Database, EtcdHealth, ListedMember};
 use etcd_operator_types::{EtcdVersion, MemberId, Timestamp};
 
@@ -52,7 +54,8 @@ impl Watched {
         Process {
             member: self.id(),
             started: self.last.started().filter(|time| Some(*time) == self.first.started()),
-            indexes: (self.first.status.raft_index, self.last.status.raft_index),
+            first_index: self.first.status.raft_index,
+            last_index: self.last.status.raft_index,
         }
     }
 }
@@ -99,14 +102,10 @@ fn add_progress(member: &mut Member, watched: &Watched, responding: &[&Watched])
         EtcdHealth::Unhealthy
     };
     member.overdue_entries = committed_at_first.saturating_sub(last.applied_index);
-    // These pairs let the diagnosis tell lost writes from lag. A member that has applied another's
-    // `earlier` index must have reached that member's `earlier` revision.
-    //
-    // `earlier` is (revision, committed index), and its index must be read after its revision. etcd
-    // reads a status in that order. `later` is (applied index, revision), and needs the opposite
-    // order. So its revision is 0 here, and `data::compare` fills it in from a further call.
-    let earlier = (first.revision, first.raft_index);
-    let later = (last.applied_index, 0);
+    // For a status, etcd reads the revision before the indexes, as `Committed` requires. `Applied`
+    // needs the opposite order, so `data::compare` fills in its revision from a further call.
+    let earlier = Committed { revision: first.revision, index: first.raft_index };
+    let later = Applied { index: last.applied_index, revision: 0 };
     member.data =
         (!member.listed.is_learner).then(|| Ok(Sampled { earlier, later, ..Sampled::default() }));
 }
@@ -117,16 +116,18 @@ fn add_disk_latency(member: &mut Member, first: Option<&Metrics>, last: &Metrics
     let syncs = recent.unwrap_or(last.syncs);
     member.syncs = Some(syncs);
     member.listed.is_slow = syncs.is_slow();
-    // `member.stalls` is (syncs of over 500 ms, all syncs). It covers the time between the samples
-    // if that shows a stall or has enough syncs, and otherwise the time since etcd's start.
+    // The stalls are counted between the samples if that time has a stall or enough syncs, and
+    // otherwise since etcd's start.
     let new_stalls = first.map_or(0, |first| last.stalls.saturating_sub(first.stalls));
     member.stalls = match recent {
         Some(recent) if new_stalls > 0 || recent.count >= CONVINCING_SYNCS => {
-            (new_stalls, recent.count)
+            Stalls { stalled: new_stalls, total: recent.count }
         }
         // A single old stall may be from the start of the machine, and is ignored.
-        _ if last.stalls + new_stalls > 1 => (last.stalls, last.syncs.count),
-        _ => (0, last.syncs.count),
+        _ if last.stalls + new_stalls > 1 => {
+            Stalls { stalled: last.stalls, total: last.syncs.count }
+        }
+        _ => Stalls { stalled: 0, total: last.syncs.count },
     };
 }
 

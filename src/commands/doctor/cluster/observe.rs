@@ -57,7 +57,7 @@ impl Cluster {
         self.urls = responding.iter().map(|member| (member.id(), member.url.clone())).collect();
 
         // A denied sample counts even if the listing worked: with its own authentication enabled,
-        // etcd may still list its members for anybody.
+        // etcd may still list its members without a login.
         let denial = failures.iter().position(|failure| failure.error.kind() == ErrorKind::Denied);
         if let Some(index) = denial {
             list = Err(failures.remove(index).error);
@@ -115,7 +115,7 @@ impl Cluster {
         let failure = attempts.failures.iter().find(|failure| is_members_url(&failure.url));
         let other_etcd = attempts.watched.iter().find(|etcd| is_members_url(&etcd.url));
         let is_untried = !entry.client_urls.is_empty() && !attempts.urls.iter().any(is_members_url);
-        member.is_distrusted =
+        member.cannot_be_asked =
             is_untried || failure.is_some_and(|failure| is_rejection(&failure.error));
         member.error = match (failure, other_etcd) {
             (Some(failure), _) => brief(&failure.error),
@@ -167,9 +167,8 @@ impl Cluster {
         machine: &Machine,
     ) -> Vec<Contact> {
         let is_named = !self.access.is_local || machine.etcd.is_none();
-        let role = |url: &String| match is_named && self.access.endpoints.contains(url) {
-            true => Role::Named,
-            false => Role::Found,
+        let role = |url: &String| {
+            if is_named && self.access.endpoints.contains(url) { Role::Named } else { Role::Found }
         };
         let describe = async |member: &Watched| {
             let list = async {

@@ -41,13 +41,14 @@ impl Cluster {
                     .pointer("/spec/seat/order/clusterID")
                     .is_some_and(|cluster| *cluster == *id)
         };
+        let members = values(&format!("{STORED_OBJECTS}/etcdmembers/")).await?;
+        facts.is_managed = members.iter().any(is_run_by_keeper);
         // The keepers' marks remain after the operator has handed an etcd back to kubeadm. That
         // happens only to Kubernetes's own etcd, which has keys below `/registry/ranges/`. So the
         // marks count only in an etcd without such keys.
-        facts.is_managed =
-            values(&format!("{STORED_OBJECTS}/etcdmembers/")).await?.iter().any(is_run_by_keeper)
-                || !values("etcd-operator/marks/").await?.is_empty()
-                    && values("/registry/ranges/").await?.is_empty();
+        if !facts.is_managed && !values("etcd-operator/marks/").await?.is_empty() {
+            facts.is_managed = values("/registry/ranges/").await?.is_empty();
+        }
         if !values(&format!("{STORED_OBJECTS}/etcdbackups/")).await?.is_empty() {
             facts.has_backup = Some(true);
         }

@@ -23,7 +23,7 @@ pub(super) struct Failure {
 }
 
 impl Cluster {
-    /// Each URL is in one of the two results.
+    /// Samples the URLs. Returns those that have responded both times, and the others' errors.
     pub(super) async fn watch(
         &self,
         urls: &[String],

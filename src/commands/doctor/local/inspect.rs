@@ -20,7 +20,7 @@ use etcd_operator_node::render::{self, InitialCheck, Start};
 use etcd_operator_plan::diagnosis::Stray;
 use etcd_operator_types::{EtcdVersion, url};
 
-use super::machine::{Local, Machine, Runner};
+use super::machine::{Candidate, Local, Machine, Runner};
 use super::program::{CLIENT_PORT, Program};
 use super::stray;
 use crate::unit;
@@ -32,9 +32,6 @@ const RANCHER_UNITS: [(&str, &str); 2] = [
     ("k3s", "/var/lib/rancher/k3s/server/db/etcd/config"),
     ("rke2-server", "/var/lib/rancher/rke2/server/db/etcd/config"),
 ];
-
-/// An etcd's settings, and what starts it.
-type Candidate = (Program, Runner);
 
 impl Machine {
     /// Inspects the machine whose file system is at `root`. `port` is a client port that the user named.
@@ -61,7 +58,7 @@ impl Machine {
 
         // The sort is stable, and `false` comes first.
         let port = port.unwrap_or(CLIENT_PORT);
-        candidates.sort_by_key(|(etcd, _)| (!etcd.listens_on(port), !etcd.is_running));
+        candidates.sort_by_key(|Candidate { etcd, .. }| (!etcd.listens_on(port), !etcd.is_running));
         machine.stray = find_stray(&candidates, &processes);
         machine.etcd = candidates.into_iter().next().map(read_data);
         machine
@@ -76,12 +73,17 @@ impl Machine {
     }
 
     fn etcd_units(&self) -> Vec<Candidate> {
-        UNITS.into_iter().filter_map(|name| Some((self.unit(name)?, Runner::Unit(name)))).collect()
+        UNITS
+            .into_iter()
+            .filter_map(|name| {
+                Some(Candidate { etcd: self.unit(name)?, runner: Runner::Unit(name) })
+            })
+            .collect()
     }
 
     /// The etcd that a keeper would start. An etcd adopted from kubeadm is left out, because it is
     /// found through kubeadm's manifest.
-    fn ordered(&self, paths: &Paths) -> Option<Candidate> {
+    fn etcd_of_keeper(&self, paths: &Paths) -> Option<Candidate> {
         let order = files::read::<Order>(&paths.order()).ok()??;
         if paths.kubeadm_flag().exists() {
             return None;
@@ -91,15 +93,14 @@ impl Machine {
         // The keeper's pod knows where the data is, if that is not the default.
         let pod = self.static_pod(&format!("etcd-{}.yaml", paths.dir.file_name()?.display()));
         let data = pod.ok().flatten().and_then(|pod| pod.get("data")).map(PathBuf::from);
-        let seen = Paths::of(on_machine(&paths.dir)?, data.or_else(|| on_machine(&paths.data))?);
+        let machine_paths =
+            Paths::of(on_machine(&paths.dir)?, data.or_else(|| on_machine(&paths.data))?);
         let version = EtcdVersion::new(3, 6, 0);
         let start = Start::Data(InitialCheck::Off);
-        let flags = render::flags(&order, &seen, &version, &start).ok()?;
+        let flags = render::flags(&order, &machine_paths, &version, &start).ok()?;
         let arguments = Arguments::new(flags.iter().map(String::as_str));
-        Some((
-            self.program(seen.order().display().to_string(), arguments),
-            Runner::Keeper(paths.dir.clone()),
-        ))
+        let etcd = self.program(machine_paths.order().display().to_string(), arguments);
+        Some(Candidate { etcd, runner: Runner::Keeper(paths.dir.clone()) })
     }
 
     /// The etcd that a configuration file describes, if that exists.
@@ -143,7 +144,7 @@ impl Search<'_> {
                 && !process.has_own_network()
                 && let Some(etcd) = Program::inside(process)
             {
-                candidates.push((etcd, self.runner_of(process)));
+                candidates.push(Candidate { etcd, runner: self.runner_of(process) });
             }
         }
         // The API server's etcd has the node's network, and an application's has its own.
@@ -151,7 +152,10 @@ impl Search<'_> {
             network(&self.machine.path("/proc/1")).filter(|_| self.etcd_servers.is_some());
         for process in self.processes.iter().filter(|process| process.is("etcd")) {
             if required_network.is_none() || network(&process.dir) == required_network {
-                candidates.push((Program::of(process), self.runner_of(process)));
+                candidates.push(Candidate {
+                    etcd: Program::of(process),
+                    runner: self.runner_of(process),
+                });
             }
         }
         candidates
@@ -174,8 +178,8 @@ impl Search<'_> {
             return Runner::Kubelet(pod.origin.clone());
         }
         let data_dir = etcd.data_dir().shown;
-        match self.units.iter().find(|(unit, _)| unit.data_dir().shown == data_dir) {
-            Some((_, Runner::Unit(name))) => Runner::Unit(name),
+        match self.units.iter().find(|unit| unit.etcd.data_dir().shown == data_dir) {
+            Some(Candidate { runner: Runner::Unit(name), .. }) => Runner::Unit(name),
             _ => Runner::Other,
         }
     }
@@ -192,18 +196,22 @@ impl Search<'_> {
                 Some(paths) if is_stand_in => Runner::Keeper(paths.dir.clone()),
                 _ => Runner::Kubelet(etcd.origin.clone()),
             };
-            candidates.push((etcd, runner));
+            candidates.push(Candidate { etcd, runner });
         }
-        candidates.extend(clusters.iter().filter_map(|paths| self.machine.ordered(paths)));
+        candidates.extend(clusters.iter().filter_map(|paths| self.machine.etcd_of_keeper(paths)));
 
         let mut units = self.units;
         for (unit, file) in RANCHER_UNITS {
-            units.extend(self.machine.configured_by(file).map(|etcd| (etcd, Runner::Unit(unit))));
+            units.extend(
+                self.machine
+                    .configured_by(file)
+                    .map(|etcd| Candidate { etcd, runner: Runner::Unit(unit) }),
+            );
         }
         // Keep only the units whose etcd the API server may use. Another may be left from before
         // etcd moved to other machines.
         if let Some(servers) = &self.etcd_servers {
-            units.retain(|(etcd, _)| {
+            units.retain(|Candidate { etcd, .. }| {
                 servers.iter().any(|url| url::is_loopback(url) || etcd.client_urls().contains(url))
             });
         }
@@ -214,7 +222,7 @@ impl Search<'_> {
 
 /// Checks whether the first candidate has taken the client port of another, which is the right one.
 fn find_stray(candidates: &[Candidate], processes: &[Process]) -> Option<Stray> {
-    let (etcd, runner) = candidates.first()?;
+    let Candidate { etcd, runner } = candidates.first()?;
     let process = processes.iter().find(|process| Some(process.id) == etcd.process)?;
     // Two etcds are never strays: one whose keeper has verified its data, and one in a container's
     // network, whose ports are not the machine's.
@@ -225,7 +233,7 @@ fn find_stray(candidates: &[Candidate], processes: &[Process]) -> Option<Stray> 
 }
 
 /// Reads the identity and the member list from the chosen etcd's files.
-fn read_data((program, runner): Candidate) -> Local {
+fn read_data(Candidate { etcd: program, runner }: Candidate) -> Local {
     let data = wal::classify_shared(&program.data_dir().path).ok();
     let stored = Db::open(&program.database()).and_then(|mut database| database.members());
     let stored_members = match stored {

@@ -53,6 +53,12 @@ pub(crate) struct Local {
     pub(crate) stored_members: Vec<Member>,
 }
 
+/// An etcd that was found as a process or in a file, and may be the one that the user means.
+pub(super) struct Candidate {
+    pub(super) etcd: Program,
+    pub(super) runner: Runner,
+}
+
 /// What starts an etcd.
 pub(crate) enum Runner {
     /// The kubelet, from this manifest.
@@ -71,6 +77,7 @@ impl Machine {
         self.path(process.map_or("/proc".into(), |id| format!("/proc/{id}")))
     }
 
+    /// Whether etcd's network namespace is known to differ from this thread's.
     pub(crate) fn is_in_other_network(&self) -> bool {
         let of_etcd = network(&self.proc_of_etcd());
         of_etcd.is_some() && of_etcd != network(Path::new("/proc/thread-self"))
@@ -101,7 +108,7 @@ impl Machine {
         urls.filter_map(|url| url::host_and_port(&url)?.1).next().unwrap_or(CLIENT_PORT)
     }
 
-    /// The pods that a repair has stopped, and that nobody has started since.
+    /// The pods that a repair has stopped, and whose manifests have not been put back.
     pub(crate) fn stopped_pods(&self) -> Vec<String> {
         let exists = |dir: &str, pod: &str| self.path(format!("{dir}/{pod}.yaml")).exists();
         let is_stopped = |pod: &&str| exists(STOPPED_PODS, pod) && !exists(STATIC_PODS, pod);

@@ -1,5 +1,9 @@
 //! The settings of etcd or of an API server, whether they come from flags, variables, a configuration
 //! file or a pod, and the paths at which this process reaches the files that they name.
+//!
+//! [`Program::get`] has etcd's precedence: a configuration file replaces everything else, and without
+//! one `--data-dir` comes before `ETCD_DATA_DIR`. [`Program::resolve`] translates a path: the
+//! `/var/lib/etcd` of process 42 is opened as `/proc/42/root/var/lib/etcd`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -9,7 +13,7 @@ use etcd_operator_node::kubeadm::{Arguments, Manifest};
 use etcd_operator_types::url;
 use serde_json::Value;
 
-use crate::config::{self, ConfigError};
+use crate::config::{self, UnusableConfig};
 
 /// etcd's default.
 pub(super) const CLIENT_PORT: u16 = 2379;
@@ -28,7 +32,7 @@ pub(crate) struct Program {
     /// The content of `--config-file`. If there is one, etcd ignores its flags and its environment.
     pub(super) config: Option<Value>,
     /// That file's path, and why its content is unknown.
-    pub(crate) config_error: Option<(String, ConfigError)>,
+    pub(crate) config_error: Option<UnusableConfig>,
     /// The pod that it was found in, whose paths differ from the machine's.
     pub(super) pod: Option<Manifest>,
     /// Where its absolute and its relative paths start.
@@ -87,7 +91,7 @@ impl Program {
         let Some(file) = self.file("config-file") else { return self };
         match config::read(&file.path) {
             Ok(settings) => self.config = Some(settings),
-            Err(error) => self.config_error = Some((file.shown, error)),
+            Err(error) => self.config_error = Some(UnusableConfig { path: file.shown, error }),
         }
         self
     }
@@ -156,7 +160,9 @@ impl Program {
     /// it advertises may lead to another etcd.
     pub(crate) fn client_urls(&self) -> Vec<String> {
         let mut urls = self.reachable(&["listen-client-urls"]);
-        urls.extend(urls.is_empty().then(|| format!("http://localhost:{CLIENT_PORT}")));
+        if urls.is_empty() {
+            urls.push(format!("http://localhost:{CLIENT_PORT}"));
+        }
         let advertised = self.reachable(&["advertise-client-urls"]).into_iter();
         let others = Vec::from_iter(advertised.filter(|url| !urls.contains(url)));
         [urls, others].concat()
@@ -167,6 +173,7 @@ impl Program {
         self.reachable(&["listen-metrics-urls", "listen-client-http-urls"])
     }
 
+    /// The URLs in these flags, with loopback in the place of a wildcard address.
     fn reachable(&self, flags: &[&str]) -> Vec<String> {
         let on_loopback =
             |url: String| url.replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:");

@@ -1,4 +1,7 @@
 //! Finds static pods by what they run. Each installer has its own names for their files.
+//!
+//! The usual name, such as `etcd.yaml`, is tried first, also among the pods that a repair has stopped.
+//! Any other manifest counts if its command is the program, and its pod uses the machine's network.
 
 use std::path::Path;
 

@@ -13,7 +13,7 @@ use etcd_operator_node::sockets::covers;
 use etcd_operator_plan::diagnosis::{Instance, Stray};
 use etcd_operator_types::url;
 
-use super::machine::Runner;
+use super::machine::{Candidate, Runner};
 use super::program::{CLIENT_PORT, Program};
 
 /// The revision of an etcd to which nothing was written.
@@ -38,13 +38,14 @@ impl Setup {
 }
 
 /// Compares `etcd` with `all` etcds that were found, as processes or in files.
-pub(super) fn find(etcd: &Program, all: &[(Program, Runner)]) -> Option<Stray> {
+pub(super) fn find(etcd: &Program, all: &[Candidate]) -> Option<Stray> {
     let process = etcd.process?;
-    let with_data = |data| all.iter().filter(move |(other, _)| data_of(other) == Some(data));
-    let setup = with_data(data_of(etcd)?).map(|(_, runner)| Setup::of(runner)).max()?;
-    all.iter().find_map(|(other, runner)| {
+    let with_data = |data| all.iter().filter(move |other| data_dir_id(&other.etcd) == Some(data));
+    // The running etcd may have been found several times: as a process, and in its pod or unit.
+    let setup = with_data(data_dir_id(etcd)?).map(|same| Setup::of(&same.runner)).max()?;
+    all.iter().find_map(|Candidate { etcd: other, runner }| {
         let port = shared_port(etcd, other)?;
-        let is_in_use = with_data(data_of(other)?).any(|(user, _)| user.is_running);
+        let is_in_use = with_data(data_dir_id(other)?).any(|same| same.etcd.is_running);
         if is_in_use || wal::owner(&other.wal_dir()).is_err() {
             return None;
         }
@@ -53,13 +54,13 @@ pub(super) fn find(etcd: &Program, all: &[(Program, Runner)]) -> Option<Stray> {
         let revisions = configured.revision.zip(running.revision);
         let has_more_writes = revisions.is_some_and(|(stopped, live)| stopped > live);
         let was_never_used = configured.revision == Some(EMPTY) && running.revision != Some(EMPTY);
-        let is_meant = has_more_writes || Setup::of(runner) > setup && !was_never_used;
+        let is_meant = has_more_writes || (Setup::of(runner) > setup && !was_never_used);
         is_meant.then_some(Stray { port, process, running, configured })
     })
 }
 
 /// The device and the inode of the data directory, which has another path in each container.
-fn data_of(etcd: &Program) -> Option<(u64, u64)> {
+fn data_dir_id(etcd: &Program) -> Option<(u64, u64)> {
     etcd.data_dir().path.metadata().ok().map(|dir| (dir.dev(), dir.ino()))
 }
 

@@ -1,4 +1,7 @@
 //! The reasons to refuse a salvage that are known before anything is stopped. Nothing here writes.
+//!
+//! The member must be alone, the pods must be able to stop and to start again, and the data must be
+//! renamable. While etcd still serves, the kubelet must run too, and the disk must hold two copies.
 
 use std::os::unix::fs::MetadataExt as _;
 

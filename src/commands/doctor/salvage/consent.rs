@@ -1,4 +1,6 @@
 //! Decides whether the result of a salvage may replace the data, by the planner's rule for all sources.
+//!
+//! A partial result needs `--accept-partial`, or a yes at the prompt. `--yes` is not enough.
 
 use etcd_operator_plan::sources::{Condition, Consent, History, Kind, Others, Source, choose};
 use etcd_operator_salvage::Report;
@@ -16,8 +18,8 @@ pub trait Console {
 }
 
 /// What the administrator has accepted so far. The salvage is first rehearsed on a copy of the
-/// data. A yes to that result counts for the real one too, so that nobody is asked while the API is
-/// down.
+/// data. A yes to that result counts for the real one too, so that no question waits while the API
+/// is down.
 pub(super) struct Consents<'a> {
     console: &'a dyn Console,
     given: Vec<Consent>,

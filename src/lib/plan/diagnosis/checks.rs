@@ -77,9 +77,12 @@ pub fn checks(facts: &Facts, findings: &[Finding]) -> Vec<(Check, Outcome)> {
     let is_damaged = faults.any(|fault| matches!(fault, Fault::Damaged(_)));
     let failed = findings.iter().map(|finding| check_of(finding.problem));
     let failed = Vec::from_iter(failed.chain(is_damaged.then_some(Check::Files)));
-    let outcome = |check: Check| match failed.contains(&check) {
-        true => Outcome::Failed,
-        false => check.evidence(facts).map_or_else(Outcome::NotChecked, Outcome::Passed),
+    let outcome = |check: Check| {
+        if failed.contains(&check) {
+            Outcome::Failed
+        } else {
+            check.evidence(facts).map_or_else(Outcome::NotChecked, Outcome::Passed)
+        }
     };
     Check::VARIANTS.iter().map(|check| (*check, outcome(*check))).collect()
 }
@@ -261,7 +264,7 @@ fn of_each_member(
     }
     Evidence::of_each(&facts.members, NO_MEMBER, |member| {
         let name = facts.name(member.listed.id);
-        if member.is_out_of_sight() {
+        if member.is_silent_but_may_run() {
             Err(format!(
                 "{name} may be running, but does not respond here ({}); name a URL that reaches it \
                  with --endpoints, or run this command on its machine",

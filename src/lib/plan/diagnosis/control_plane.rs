@@ -1,5 +1,7 @@
 //! The findings about this machine's API server and kubelet. To an administrator, a failure of either
 //! looks like one of etcd.
+//!
+//! The observer has already found the faults. Each becomes one finding, with advice and no repair.
 
 use super::Severity::{Critical, Warning};
 use super::{ApiServerFault, Facts, Finding, KubeletFault, Node, Problem};

@@ -3,6 +3,9 @@
 //! Every two members are compared by revision, key count and hash. A member that agrees with no
 //! majority of the voters is an outlier. With 100, 100 and 90 keys, the advice is to replace the third
 //! member. With 100, 100 and 110 it is to save all three, because the majority may have lost keys.
+//!
+//! A lower revision alone may be lag. But if one member had revision 50 with Raft index 70 committed,
+//! then a member that has applied index 70 and is at revision 48 has lost writes.
 
 use super::Severity::Critical;
 use super::evidence::Missing;
@@ -21,7 +24,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     if replicas.iter().all(|replica| agreeing_with(replica.data) == replicas.len()) {
         return Vec::new();
     }
-    let voters = facts.members.iter().filter(|member| !member.listed.is_learner).count();
+    let voters = facts.voters().count();
     let (majority, outliers): (Vec<&Replica<'_>>, Vec<&Replica<'_>>) =
         replicas.iter().partition(|replica| agreeing_with(replica.data) * 2 > voters);
     let outlier_has_more = outliers
@@ -55,7 +58,7 @@ fn replica(member: &Member) -> Option<Replica<'_>> {
 }
 
 fn describe(replica: &Replica<'_>) -> String {
-    let (_, revision) = replica.data.later;
+    let revision = replica.data.later.revision;
     let keys = replica.data.keys.map(|keys| format!(" with {keys} keys")).unwrap_or_default();
     format!("{} is at revision {revision}{keys}", replica.name)
 }
@@ -67,17 +70,13 @@ fn has_more(own: &Sampled, other: &Sampled) -> bool {
 /// Whether a member has applied every entry that another had, and still has a lower revision. A
 /// member that merely lags has not applied those entries yet.
 fn has_lost_writes(own: &Sampled, other: &Sampled) -> bool {
-    let (applied_index, revision) = own.later;
-    let (other_revision, other_committed_index) = other.earlier;
-    applied_index >= other_committed_index && revision < other_revision
+    own.later.index >= other.earlier.index && own.later.revision < other.earlier.revision
 }
 
 fn differ(own: &Sampled, other: &Sampled) -> bool {
     let counts_differ = own.keys.zip(other.keys).is_some_and(|(own, other)| own != other);
     let hashes_differ = match (&own.hash, &other.hash) {
-        (Some((scope, hash)), Some((other_scope, other_hash))) => {
-            scope == other_scope && hash != other_hash
-        }
+        (Some(own), Some(other)) => own.scope == other.scope && own.value != other.value,
         _ => false,
     };
     has_lost_writes(own, other) || has_lost_writes(other, own) || counts_differ || hashes_differ
@@ -85,7 +84,7 @@ fn differ(own: &Sampled, other: &Sampled) -> bool {
 
 /// What was compared of the data of a member that responds.
 pub(super) fn observation(facts: &Facts, member: &Member, name: &str) -> Result<String, Missing> {
-    let voters = facts.members.iter().filter(|member| !member.listed.is_learner).count();
+    let voters = facts.voters().count();
     match &member.data {
         _ if member.listed.is_learner => Ok(format!("{name} is a learner, and serves no client")),
         _ if voters == 1 => Ok(format!("{name} is the only voter")),

@@ -1,4 +1,7 @@
 //! The findings about the file systems that etcd needs: one that is read-only, or out of space or inodes.
+//!
+//! The data's file system needs 128 MiB free for etcd's log, and the runtime's 1 MiB. It is a warning
+//! if the data's has that much, but no room for the second database that a defragmentation writes.
 
 use etcd_operator_types::Bytes;
 

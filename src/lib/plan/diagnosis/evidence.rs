@@ -1,4 +1,7 @@
 //! The observations that pass a check.
+//!
+//! A check looks at each of its subjects, such as the members. One subject that cannot be observed
+//! makes the whole check "not checked", with that subject's reason.
 
 use std::fmt;
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_operator_types::{ClusterId, EtcdVersion, MemberId, Syncs, Timestamp};
 
-use super::machine::{ApiServerFault, Disk, KubeletFault, Stray};
+use super::machine::{ApiServerFault, Disk, KubeletFault, ManifestCopy, Stray};
 use crate::{ListedMember, Space};
 
 /// What was observed of one etcd cluster.
@@ -66,7 +66,7 @@ pub struct Member {
     /// Why it does not respond, or the errors that it reports.
     pub error: String,
     /// Whether TLS has failed or no URL leads to it, which says nothing about its health.
-    pub is_distrusted: bool,
+    pub cannot_be_asked: bool,
     /// Its data, or why that could not be read. Only voters that respond are asked.
     pub data: Option<Result<Sampled, String>>,
     /// Whether another member is connected to it.
@@ -79,9 +79,8 @@ pub struct Member {
     pub overdue_entries: u64,
     /// Its latest syncs.
     pub syncs: Option<Syncs>,
-    /// The number of its syncs that took longer than half a second, and the number of all its syncs
-    /// in the same time.
-    pub stalls: (u64, u64),
+    /// How often its disk has stalled.
+    pub stalls: Stalls,
     /// The shortest round trip to it.
     pub round_trip: Option<Duration>,
     /// How far its clock is ahead of this machine's, to within half a second.
@@ -91,10 +90,11 @@ pub struct Member {
 }
 
 impl Member {
-    /// Whether only this command cannot reach the member, as far as is known.
-    pub(super) fn is_out_of_sight(&self) -> bool {
+    /// Whether the member does not respond to this command, and yet may be running: its peers reach
+    /// it, or this command has no way to ask it.
+    pub(super) fn is_silent_but_may_run(&self) -> bool {
         self.listed.health == crate::EtcdHealth::Unknown
-            && (self.is_connected || self.is_distrusted)
+            && (self.is_connected || self.cannot_be_asked)
     }
 
     /// A member of which nothing else is known.
@@ -104,14 +104,14 @@ impl Member {
             listed,
             version: None,
             error: String::new(),
-            is_distrusted: false,
+            cannot_be_asked: false,
             data: None,
             is_connected: false,
             is_connection_unknown: false,
             started: None,
             overdue_entries: 0,
             syncs: None,
-            stalls: (0, 0),
+            stalls: Stalls::default(),
             round_trip: None,
             clock_offset_ms: None,
             elections_per_hour: 0,
@@ -119,20 +119,53 @@ impl Member {
     }
 }
 
-/// What a member has of the data.
+/// A member's syncs within one period.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Stalls {
+    /// The number of syncs that took longer than half a second.
+    pub stalled: u64,
+    /// The number of all syncs.
+    pub total: u64,
+}
+
+/// What was read of a member's data, to compare it with the other members'.
 #[derive(Clone, Debug, Default)]
 pub struct Sampled {
-    /// The member's revision some seconds ago, and its committed Raft index just afterwards. Every
-    /// member that has applied this index must have at least this revision.
-    pub earlier: (i64, u64),
-    /// The member's applied Raft index at the end of the observation, and its revision just
-    /// afterwards. This is compared with the other members' `earlier`.
-    pub later: (u64, i64),
+    /// What the member had committed some seconds ago.
+    pub earlier: Committed,
+    /// What it has applied at the end. This is compared with the other members' `earlier`.
+    pub later: Applied,
     /// The number of its keys at a revision that all members have reached.
     pub keys: Option<i64>,
-    /// A description of what was hashed at that revision, and the hash. Two hashes are comparable
-    /// only if their descriptions are equal.
-    pub hash: Option<(String, u64)>,
+    /// A hash of its data at that revision.
+    pub hash: Option<DataHash>,
+}
+
+/// Every member that has applied `index` must have at least `revision`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Committed {
+    /// A member's revision.
+    pub revision: i64,
+    /// Its committed Raft index. This is read after the revision, so it covers that write.
+    pub index: u64,
+}
+
+/// The entries up to `index` have given a member at most `revision`.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Applied {
+    /// The member's applied Raft index.
+    pub index: u64,
+    /// Its revision. This is read after the index, so it includes those entries.
+    pub revision: i64,
+}
+
+/// A hash of some of a member's data.
+#[derive(Clone, Debug)]
+pub struct DataHash {
+    /// What was hashed, such as `revision 42`. Only hashes of the same scope are comparable.
+    pub scope: String,
+    /// The hash.
+    pub value: u64,
 }
 
 /// A URL that was tried.
@@ -211,8 +244,10 @@ pub struct Process {
     pub member: MemberId,
     /// When it started.
     pub started: Option<Timestamp>,
-    /// Its commit index at the start of the observation, and at its end.
-    pub indexes: (u64, u64),
+    /// Its commit index at the start of the observation.
+    pub first_index: u64,
+    /// Its commit index at the end.
+    pub last_index: u64,
 }
 
 /// What starts this machine's etcd.
@@ -335,9 +370,8 @@ pub struct Node {
     pub disk: Option<Disk>,
     /// The other file systems that a start of its etcd writes to.
     pub other_disks: Vec<Disk>,
-    /// The static pod manifests that duplicate another: each duplicate's path, with the original's
-    /// file name.
-    pub copies: Vec<(String, String)>,
+    /// The static pod manifests that duplicate another.
+    pub copies: Vec<ManifestCopy>,
 }
 
 /// A certificate.
@@ -360,7 +394,7 @@ pub enum Signer {
     Kubelet,
     /// The operator.
     Operator,
-    /// It is a CA's own.
+    /// The certificate is a CA's own, and needs that CA's key.
     Itself,
     /// Another tool.
     Other,
@@ -369,6 +403,10 @@ pub enum Signer {
 impl Facts {
     pub(super) fn listed(&self) -> Vec<ListedMember> {
         self.members.iter().map(|member| member.listed.clone()).collect()
+    }
+
+    pub(super) fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.listed.is_learner)
     }
 
     /// The member of this machine.

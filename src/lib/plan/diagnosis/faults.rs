@@ -9,6 +9,14 @@ use super::recovery::{
 };
 use super::{Disk, FIX, Facts, Fault, Finding, Node, Problem, Repair, Starter, quorum};
 
+/// The texts about one fault.
+struct Explanation {
+    /// What was observed.
+    why: String,
+    /// What the administrator should do.
+    next: String,
+}
+
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let Some(node) = &facts.node else { return Vec::new() };
     if !node.stopped_pods.is_empty() {
@@ -16,13 +24,13 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         let evidence = format!("a repair by this command has stopped {pods}, and is not finished");
         let severity = if node.may_serve { Warning } else { Critical };
         let finding = Finding::new(Problem::RepairUnfinished, severity, evidence, FIX);
-        return vec![finding.with(Some(Repair::Salvage))];
+        return vec![finding.with_repair(Some(Repair::Salvage))];
     }
     node.faults.iter().map(|fault| finding(facts, node, fault)).collect()
 }
 
 fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
-    let (why, next) = explain(facts, node, fault);
+    let Explanation { why, next } = explain(facts, node, fault);
     let (problem, evidence) = match fault {
         Fault::UnreadableManifest(_) | Fault::MissingManifest => (Problem::NotRunning, why),
         Fault::InvalidConfiguration { .. } if node.process.is_some() => {
@@ -38,95 +46,110 @@ fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
         _ => (Problem::NotRunning, format!("etcd does not run on this machine: {why}")),
     };
     let is_salvageable = matches!(fault, Fault::Damaged(_)) && can_salvage(facts, node);
-    Finding::new(problem, Critical, evidence, next).with(is_salvageable.then_some(Repair::Salvage))
+    Finding::new(problem, Critical, evidence, next)
+        .with_repair(is_salvageable.then_some(Repair::Salvage))
 }
 
-/// What was observed, and what to do.
-fn explain(facts: &Facts, node: &Node, fault: &Fault) -> (String, String) {
+fn explain(facts: &Facts, node: &Node, fault: &Fault) -> Explanation {
     let origin = &node.origin;
     let dir = &node.data_dir;
     match fault {
-        Fault::UnreadableManifest(why) => (
-            format!("the kubelet cannot run etcd: {why}"),
-            "correct the file; the kubelet then starts etcd".into(),
-        ),
-        Fault::InvalidConfiguration { path, error } => (
-            format!("its configuration file {path} is not valid: {error}"),
-            "correct the file, and run this command again; YAML is indented with spaces, never tabs"
+        Fault::UnreadableManifest(why) => Explanation {
+            why: format!("the kubelet cannot run etcd: {why}"),
+            next: "correct the file; the kubelet then starts etcd".into(),
+        },
+        Fault::InvalidConfiguration { path, error } => Explanation {
+            why: format!("its configuration file {path} is not valid: {error}"),
+            next: "correct the file, and run this command again; YAML is indented with spaces, \
+                   never tabs"
                 .into(),
-        ),
+        },
         Fault::StoppedContainer { name, exit_code, error } => {
             stopped_container(name, *exit_code, error.as_deref())
         }
-        Fault::MissingManifest => (
-            "the API server uses a local etcd, and /etc/kubernetes/manifests has no etcd.yaml, nor \
-             another pod whose command is etcd"
+        Fault::MissingManifest => Explanation {
+            why: "the API server uses a local etcd, and /etc/kubernetes/manifests has no \
+                  etcd.yaml, nor another pod whose command is etcd"
                 .into(),
-            "move the file back, or start what has run etcd before. Only if kubeadm's file is lost \
-             and the data is in /var/lib/etcd/member, run `kubeadm init phase etcd local`; without \
-             that data it starts an empty etcd"
+            next: "move the file back, or start what has run etcd before. Only if kubeadm's file \
+                   is lost and the data is in /var/lib/etcd/member, run `kubeadm init phase etcd \
+                   local`; without that data it starts an empty etcd"
                 .into(),
-        ),
-        Fault::MissingAddress(ip) => (
-            format!("it listens on {ip}, which this machine does not have"),
-            format!(
+        },
+        Fault::MissingAddress(ip) => Explanation {
+            why: format!("it listens on {ip}, which this machine does not have"),
+            next: format!(
                 "give the machine that address again, or change it in {origin}; see \
                  docs/runbooks/addresses-changed.md"
             ),
-        ),
-        Fault::MissingFile { path, flag } => (
-            format!("{path} does not exist"),
-            format!("put the file back, or correct --{flag} in {origin}"),
-        ),
-        Fault::NoAccess { path, user } => (
-            format!("it runs as the user {user}, who has no access to {path}"),
-            format!("run `chown -R {user} {path}`, and then {}", how_to_start(node)),
-        ),
-        Fault::Removed => ("its member was removed from the cluster".into(), how_to_replace(facts, node)),
-        Fault::DataGone => (
-            format!("the cluster lists its member, and {dir} has no data"),
-            format!(
+        },
+        Fault::MissingFile { path, flag } => Explanation {
+            why: format!("{path} does not exist"),
+            next: format!("put the file back, or correct --{flag} in {origin}"),
+        },
+        Fault::NoAccess { path, user } => Explanation {
+            why: format!("it runs as the user {user}, who has no access to {path}"),
+            next: format!("run `chown -R {user} {path}`, and then {}", how_to_start(node)),
+        },
+        Fault::Removed => Explanation {
+            why: "its member was removed from the cluster".into(),
+            next: how_to_replace(facts, node),
+        },
+        Fault::DataGone => Explanation {
+            why: format!("the cluster lists its member, and {dir} has no data"),
+            next: format!(
                 "if that is on a disk of its own, mount it. Otherwise {}",
                 how_to_replace(facts, node)
             ),
-        ),
-        Fault::Damaged(why) => (format!("its data in {dir} is damaged: {why}"), how_to_repair_data(facts, node)),
-        Fault::Deleted(file) => (
-            format!("its database in {dir} was deleted, so its next start loses the data"),
-            match others_serve(facts, node) && facts.members.len() > 1 {
-                true => how_to_replace(facts, node),
-                false => format!(
-                    "do not stop it yet. Stop its clients, run `etcd-operator snapshot save \
-                     DIRECTORY`, and restore that snapshot. If the save fails, copy {file}, and \
-                     see {SALVAGE}"
-                ),
-            },
-        ),
-        Fault::TooManyConnections { limit, client } => (
-            format!("it accepts no more connections, because it may open only {limit} files"),
-            format!(
+        },
+        Fault::Damaged(why) => Explanation {
+            why: format!("its data in {dir} is damaged: {why}"),
+            next: how_to_repair_data(facts, node),
+        },
+        Fault::Deleted(file) => deleted_database(facts, node, file),
+        Fault::TooManyConnections { limit, client } => Explanation {
+            why: format!("it accepts no more connections, because it may open only {limit} files"),
+            next: format!(
                 "stop the client that keeps its connections open{}, or raise LimitNOFILE for {origin}",
                 client.map(|ip| format!(" (most are from {ip})")).unwrap_or_default()
             ),
-        ),
-        Fault::Keeper { reason, message } => (
-            format!("its keeper reports: {message}"),
-            format!("see {reason} in docs/runbooks/reasons.md"),
-        ),
-        Fault::Logged(error) => (format!("its log says: {error}"), remedy(error).into()),
+        },
+        Fault::Keeper { reason, message } => Explanation {
+            why: format!("its keeper reports: {message}"),
+            next: format!("see {reason} in docs/runbooks/reasons.md"),
+        },
+        Fault::Logged(error) => {
+            Explanation { why: format!("its log says: {error}"), next: remedy(error).into() }
+        }
         Fault::Unexplained => unexplained(facts, node),
     }
 }
 
-fn stopped_container(name: &str, exit_code: i64, error: Option<&str>) -> (String, String) {
+/// `file` is the link in `/proc` through which the database can be read while etcd keeps running.
+fn deleted_database(facts: &Facts, node: &Node, file: &str) -> Explanation {
+    let dir = &node.data_dir;
+    let why = format!("its database in {dir} was deleted, so its next start loses the data");
+    let next = if others_serve(facts, node) && facts.members.len() > 1 {
+        how_to_replace(facts, node)
+    } else {
+        format!(
+            "do not stop it yet. Stop its clients, run `etcd-operator snapshot save \
+             DIRECTORY`, and restore that snapshot. If the save fails, copy {file}, and \
+             see {SALVAGE}"
+        )
+    };
+    Explanation { why, next }
+}
+
+fn stopped_container(name: &str, exit_code: i64, error: Option<&str>) -> Explanation {
     let exited = format!("its container {name} has exited with code {exit_code}");
     let commands = format!("`docker logs {name}` has its log, and `docker start {name}` starts it");
     match error {
-        Some(error) => (
-            format!("{exited}, and its log says: {error}"),
-            format!("{}. {commands}", remedy(error)),
-        ),
-        None => (exited, commands),
+        Some(error) => Explanation {
+            why: format!("{exited}, and its log says: {error}"),
+            next: format!("{}. {commands}", remedy(error)),
+        },
+        None => Explanation { why: exited, next: commands },
     }
 }
 
@@ -168,46 +191,64 @@ fn remedy(error: &str) -> &'static str {
     }
 }
 
-fn unexplained(facts: &Facts, node: &Node) -> (String, String) {
+/// The likeliest cause when etcd's files and its log show none: a disk, the peers, or its starter.
+fn unexplained(facts: &Facts, node: &Node) -> Explanation {
     if let Some(obstacle) = node.disks().find_map(Disk::obstacle)
         && node.process.is_none()
     {
-        return (obstacle, format!("see the finding above, and then {}", how_to_start(node)));
+        return Explanation {
+            why: obstacle,
+            next: format!("see the finding above, and then {}", how_to_start(node)),
+        };
     }
-    let troubles =
-        Vec::from_iter(quorum::troubles(facts).into_iter().map(|trouble| trouble.symptom));
-    let no_error = match node.has_log {
-        true => "no error was found in its files or its log",
-        false => "no error was found in its files, and its log was not found",
+    let no_error = if node.has_log {
+        "no error was found in its files or its log"
+    } else {
+        "no error was found in its files, and its log was not found"
     };
     match &node.starter {
-        _ if node.process.is_some() && facts.members.len() > 1 => (
-            match troubles.is_empty() {
-                true => {
-                    format!("it has not joined{}", quorum::quotation(facts).unwrap_or_default())
-                }
-                false => format!("it has not joined; {}", troubles.join("; ")),
-            },
-            quorum::advice_on_peers(facts),
-        ),
-        _ if node.process.is_some() => (
-            format!("its process exists{}", quorum::quotation(facts).unwrap_or_default()),
-            "check whether it is paused, or waits for its disk".into(),
-        ),
-        Starter::Unit(unit) => {
-            (no_error.into(), format!("run `systemctl status {unit}`, and {}", how_to_start(node)))
+        _ if node.process.is_some() && facts.members.len() > 1 => not_joined(facts),
+        _ if node.process.is_some() => Explanation {
+            why: format!(
+                "its process exists{}",
+                quorum::quote_last_warning(facts).unwrap_or_default()
+            ),
+            next: "check whether it is paused, or waits for its disk".into(),
+        },
+        Starter::Unit(unit) => Explanation {
+            why: no_error.into(),
+            next: format!("run `systemctl status {unit}`, and {}", how_to_start(node)),
+        },
+        Starter::Other => {
+            Explanation { why: "no error was found in its files".into(), next: how_to_start(node) }
         }
-        Starter::Other => ("no error was found in its files".into(), how_to_start(node)),
-        Starter::Kubelet(manifest) if !node.has_kubelet && manifest.contains("/rancher/rke2/") => (
-            "RKE2's kubelet does not run".into(),
-            "run `systemctl status rke2-server`, and run `systemctl start rke2-server`".into(),
-        ),
-        _ if !node.has_kubelet => (
-            "the kubelet does not run".into(),
-            "start the kubelet's service, or read why it fails with `systemctl status`".into(),
-        ),
-        _ => {
-            (no_error.into(), "look for etcd in the kubelet's log; its image may be missing".into())
+        Starter::Kubelet(manifest) if !node.has_kubelet && manifest.contains("/rancher/rke2/") => {
+            Explanation {
+                why: "RKE2's kubelet does not run".into(),
+                next: "run `systemctl status rke2-server`, and run `systemctl start rke2-server`"
+                    .into(),
+            }
         }
+        _ if !node.has_kubelet => Explanation {
+            why: "the kubelet does not run".into(),
+            next: "start the kubelet's service, or read why it fails with `systemctl status`"
+                .into(),
+        },
+        _ => Explanation {
+            why: no_error.into(),
+            next: "look for etcd in the kubelet's log; its image may be missing".into(),
+        },
     }
+}
+
+/// Explains a member that has a process and does not respond, by the calls to its peers.
+fn not_joined(facts: &Facts) -> Explanation {
+    let symptoms =
+        Vec::from_iter(quorum::troubles(facts).into_iter().map(|trouble| trouble.symptom));
+    let why = if symptoms.is_empty() {
+        format!("it has not joined{}", quorum::quote_last_warning(facts).unwrap_or_default())
+    } else {
+        format!("it has not joined; {}", symptoms.join("; "))
+    };
+    Explanation { why, next: quorum::advice_on_peers(facts) }
 }

@@ -64,7 +64,7 @@ pub enum Severity {
     Critical,
     /// It serves, but is degraded or heading for an outage.
     Warning,
-    /// It is healthy.
+    /// etcd is healthy, and a precaution is missing.
     Advice,
 }
 
@@ -97,7 +97,7 @@ impl Finding {
         Self { problem, severity, evidence, next: next.into(), repair: None }
     }
 
-    pub(super) fn with(self, repair: Option<Repair>) -> Self {
+    pub(super) fn with_repair(self, repair: Option<Repair>) -> Self {
         Self { repair, ..self }
     }
 }

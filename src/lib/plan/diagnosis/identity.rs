@@ -14,7 +14,7 @@ use super::{
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let describe =
-        |contact: &Contact| Some(format!("{} {}", contact.url, foreign(facts, contact)?));
+        |contact: &Contact| Some(format!("{} {}", contact.url, sign_of_split(facts, contact)?));
     let all = Vec::from_iter(facts.contacts.iter().filter_map(describe));
     let evidence =
         format!("these are separate clusters, each with its own data: {}", all.join("; "));
@@ -35,23 +35,22 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 /// Whether one other cluster responds for a majority of the listed voters. The list is then that of
 /// a member which has started as a new cluster, and says nothing about the others' quorum.
 pub(super) fn is_majority_elsewhere(facts: &Facts) -> bool {
-    let voters = facts.members.iter().filter(|member| !member.listed.is_learner);
-    let majority = quorum_of(voters.clone().count());
-    let clusters = voters.filter_map(|voter| cluster_at(facts.peer(voter.listed.id)?));
+    let majority = quorum_of(facts.voters().count());
+    let clusters = facts.voters().filter_map(|voter| cluster_at(facts.peer(voter.listed.id)?));
     let others = Vec::from_iter(clusters.filter(|cluster| Some(*cluster) != facts.cluster));
     others.iter().any(|cluster| others.iter().filter(|other| *other == cluster).count() >= majority)
 }
 
 /// Whether an etcd of another cluster has this member's peer URL.
 pub(super) fn is_split_off(facts: &Facts, member: &Member) -> bool {
-    facts.peer(member.listed.id).is_some_and(|contact| foreign(facts, contact).is_some())
+    facts.peer(member.listed.id).is_some_and(|contact| sign_of_split(facts, contact).is_some())
 }
 
 fn cluster_at(contact: &Contact) -> Option<ClusterId> {
     if let Answer::Etcd(etcd) = &contact.answer { Some(etcd.cluster) } else { None }
 }
 
-/// The cure on the machine of a member that has started as a new cluster.
+/// The remedy on the machine of a member that has started as a new cluster.
 fn rejoin_this_member(facts: &Facts) -> Option<String> {
     let node = facts.node.as_ref().filter(|_| is_majority_elsewhere(facts))?;
     let name = &node.member_name;
@@ -66,9 +65,9 @@ fn rejoin_this_member(facts: &Facts) -> Option<String> {
     ))
 }
 
-/// The cure as seen from a cluster that serves, and that still lists the members which have split off.
+/// The remedy as seen from a cluster that serves, and that still lists the members which have split off.
 fn rejoin_other_members(facts: &Facts) -> Option<String> {
-    let cure = |member: &Member| {
+    let remedy = |member: &Member| {
         let rejoin = match member.listed.name.as_str() {
             "" => "start it with --initial-cluster-state=existing, and with all members in \
                    --initial-cluster"
@@ -82,13 +81,13 @@ fn rejoin_other_members(facts: &Facts) -> Option<String> {
         )
     };
     let split_off = facts.members.iter().filter(|member| is_split_off(facts, member));
-    let cures = Vec::from_iter(split_off.map(cure));
-    (facts.listing == Listing::Linearizable && !cures.is_empty())
-        .then(|| format!("{}. See {MANUAL}#a-split-cluster", cures.join("; ")))
+    let remedies = Vec::from_iter(split_off.map(remedy));
+    (facts.listing == Listing::Linearizable && !remedies.is_empty())
+        .then(|| format!("{}. See {MANUAL}#a-split-cluster", remedies.join("; ")))
 }
 
 /// How the etcd at a URL is known not to be of this cluster.
-pub(super) fn foreign(facts: &Facts, contact: &Contact) -> Option<String> {
+pub(super) fn sign_of_split(facts: &Facts, contact: &Contact) -> Option<String> {
     let Answer::Etcd(Etcd { cluster, members, process }) = &contact.answer else { return None };
     let own = facts.cluster?;
     let count = facts.members.len();
@@ -110,25 +109,28 @@ pub(super) fn foreign(facts: &Facts, contact: &Contact) -> Option<String> {
     if count == 1 && listed.is_none() {
         return Some("has the same cluster ID, but is not this cluster's only member".into());
     }
-    let twin = earlier_twin(facts, contact, process.as_ref()?)?;
-    Some(format!("has the same IDs as {}, but is another process", twin.url))
+    let duplicate = earlier_duplicate(facts, contact, process.as_ref()?)?;
+    Some(format!("has the same IDs as {}, but is another process", duplicate.url))
 }
 
 /// Another process with the same member ID. Only earlier contacts count, so a pair is reported once.
-fn earlier_twin<'a>(facts: &'a Facts, contact: &Contact, process: &Process) -> Option<&'a Contact> {
+fn earlier_duplicate<'a>(
+    facts: &'a Facts,
+    contact: &Contact,
+    process: &Process,
+) -> Option<&'a Contact> {
     let mut earlier = facts.contacts.iter().take_while(|other| other.url != contact.url);
     earlier.find(|other| match &other.answer {
-        Answer::Etcd(Etcd { process: Some(other), .. }) => are_twins(process, other),
+        Answer::Etcd(Etcd { process: Some(other), .. }) => are_duplicates(process, other),
         _ => false,
     })
 }
 
 /// Whether two URLs lead to different processes with the same member ID. One process behind both
 /// would show one start time, and overlapping ranges of Raft indexes.
-fn are_twins(own: &Process, other: &Process) -> bool {
-    let (own_first, own_last) = own.indexes;
-    let (other_first, other_last) = other.indexes;
-    let indexes_are_apart = own_last < other_first || other_last < own_first;
+fn are_duplicates(own: &Process, other: &Process) -> bool {
+    let indexes_are_apart =
+        own.last_index < other.first_index || other.last_index < own.first_index;
     let starts_differ = own.started.zip(other.started).is_some_and(|(own, other)| own != other);
     own.member == other.member && (indexes_are_apart || starts_differ)
 }

@@ -60,6 +60,15 @@ pub enum KubeletFault {
     OtherName { name: String, source: &'static str, certified: String },
 }
 
+/// A file in the static pod directory that defines the same pod as another.
+#[derive(Clone, Debug)]
+pub struct ManifestCopy {
+    /// The copy's path.
+    pub path: String,
+    /// The original's file name.
+    pub original: String,
+}
+
 /// Two etcds with different data and the same client port.
 #[derive(Clone, Debug)]
 pub struct Stray {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use etcd_operator_types::{EtcdVersion, MemberId, Syncs};
 
 use super::Severity::{Advice, Critical, Warning};
-use super::{Answer, FIX, Facts, Finding, Listing, Member, Problem, Repair, identity, quorum};
+use super::{
+    Answer, FIX, Facts, Finding, Listing, Member, Problem, Repair, Stalls, identity, quorum,
+};
 use crate::base::quorum::{is_healthy, leaves_a_quorum};
 use crate::base::{leads, removal_command};
 use crate::maintenance::leader::is_only_slow_voter;
@@ -53,10 +55,10 @@ fn absent(facts: &Facts, member: &Member, all: &[ListedMember]) -> Option<Findin
     if is_healthy(listed) || facts.corrupt.contains(&id) && listed.health != EtcdHealth::Unknown {
         return None;
     }
-    if member.is_out_of_sight() {
+    if member.is_silent_but_may_run() {
         return None;
     }
-    // The finding Split has the cause and the cure.
+    // The finding Split has the cause and the remedy.
     if identity::is_split_off(facts, member) && !facts.declared_dead.contains(&id) {
         return None;
     }
@@ -86,13 +88,13 @@ fn absent(facts: &Facts, member: &Member, all: &[ListedMember]) -> Option<Findin
     let finding =
         Finding::new(problem, if is_quorum_at_risk { Critical } else { Warning }, evidence, next);
     let is_declared = is_removable && facts.declared_dead.contains(&id);
-    Some(finding.with(is_declared.then_some(Repair::Remove { member: id })))
+    Some(finding.with_repair(is_declared.then_some(Repair::Remove { member: id })))
 }
 
-/// Whether nothing is heard of a member, and the others have a quorum without it.
+/// Whether neither this command nor a peer reaches a member, and the others are a quorum.
 pub(super) fn may_remove_dead(member: &Member, all: &[ListedMember]) -> bool {
-    let is_silent = member.listed.health == EtcdHealth::Unknown && !member.is_out_of_sight();
-    is_silent && !member.is_connection_unknown && leaves_a_quorum(all, member.listed.id)
+    let is_down = member.listed.health == EtcdHealth::Unknown && !member.is_silent_but_may_run();
+    is_down && !member.is_connection_unknown && leaves_a_quorum(all, member.listed.id)
 }
 
 /// The command that removes a member, if that is down and the others keep a quorum.
@@ -111,6 +113,7 @@ fn lags(member: &Member) -> Option<Finding> {
     })
 }
 
+/// A member that listens at another peer URL than its listed one, or is not reachable at that one.
 fn peer_url(facts: &Facts, member: &Member) -> Option<Finding> {
     let listed = &member.listed;
     let own = facts.node.as_ref().filter(|node| node.member == Some(listed.id));
@@ -119,9 +122,10 @@ fn peer_url(facts: &Facts, member: &Member) -> Option<Finding> {
         // make it a voter.
         let repair = Repair::UpdatePeerUrl { member: listed.id, url: url.clone() };
         let finding = misaddressed(listed, url);
-        return Some(match listed.is_learner {
-            true => finding,
-            false => Finding { next: FIX.into(), ..finding }.with(Some(repair)),
+        return Some(if listed.is_learner {
+            finding
+        } else {
+            Finding { next: FIX.into(), ..finding }.with_repair(Some(repair))
         });
     }
     let why = match &facts.peer(listed.id).filter(|_| is_healthy(listed))?.answer {
@@ -181,14 +185,15 @@ fn slow_disk(member: &Member, all: &[ListedMember]) -> Option<Finding> {
         syncs.count,
         Syncs::SLOW.as_millis()
     );
-    let moves = leads(listed) && is_only_slow_voter(listed, all);
-    let next = match moves {
-        true => format!("{FIX} to move the leadership; then {FASTER_DISK}"),
-        false => FASTER_DISK.into(),
+    let should_move_leader = leads(listed) && is_only_slow_voter(listed, all);
+    let next = if should_move_leader {
+        format!("{FIX} to move the leadership; then {FASTER_DISK}")
+    } else {
+        FASTER_DISK.into()
     };
     Some(
         Finding::new(Problem::SlowDisk, Warning, evidence, next)
-            .with(moves.then_some(Repair::MoveLeader)),
+            .with_repair(should_move_leader.then_some(Repair::MoveLeader)),
     )
 }
 
@@ -196,10 +201,10 @@ fn slow_disk(member: &Member, all: &[ListedMember]) -> Option<Finding> {
 /// default election timeout, so even a few are too many.
 fn stalling_disk(member: &Member) -> Option<Finding> {
     let name = &member.listed.name;
-    let (stalls, count) = member.stalls;
-    (stalls > 0 && stalls.saturating_mul(100) >= count).then(|| {
+    let Stalls { stalled, total } = member.stalls;
+    (stalled > 0 && stalled.saturating_mul(100) >= total).then(|| {
         let evidence = format!(
-            "{stalls} of the last {count} syncs of {name} took over 500 ms; etcd needs 10 ms"
+            "{stalled} of the last {total} syncs of {name} took over 500 ms; etcd needs 10 ms"
         );
         Finding::new(Problem::SlowDisk, Warning, evidence, FASTER_DISK)
     })
@@ -265,9 +270,10 @@ fn known_bug(facts: &Facts) -> Option<Finding> {
     let (runs, fixed) = versions.filter_map(|runs| Some((runs, fixed_in(runs)?))).min()?;
     // etcd 3.5.0 to 3.5.2 may silently skip a write after a crash (etcd#13766).
     let loses_writes = (EtcdVersion::new(3, 5, 0)..EtcdVersion::new(3, 5, 3)).contains(runs);
-    let (severity, what) = match loses_writes {
-        true => (Warning, "can lose writes on a member that crashes"),
-        false => (Advice, "has known bugs that can corrupt a member or a watch"),
+    let (severity, what) = if loses_writes {
+        (Warning, "can lose writes on a member that crashes")
+    } else {
+        (Advice, "has known bugs that can corrupt a member or a watch")
     };
     let next =
         format!("take a backup, and upgrade to {fixed} or later, one minor version at a time");
@@ -275,14 +281,14 @@ fn known_bug(facts: &Facts) -> Option<Finding> {
 }
 
 /// Why a member that the administrator has declared dead is not removed.
-pub(super) fn not_dead(facts: &Facts, id: MemberId) -> Option<String> {
+pub(super) fn why_not_removable(facts: &Facts, id: MemberId) -> Option<String> {
     let member = facts.members.iter().find(|member| member.listed.id == id)?;
     let why = match member.listed.health {
         _ if facts.listing != Listing::Linearizable => "the cluster has no quorum",
         _ if may_remove_dead(member, &facts.listed()) => return None,
         EtcdHealth::Healthy { .. } | EtcdHealth::Unhealthy => "it responds",
         EtcdHealth::Unknown if member.is_connected => "its peers are connected to it",
-        EtcdHealth::Unknown if member.is_distrusted => {
+        EtcdHealth::Unknown if member.cannot_be_asked => {
             "it may be running: TLS has failed at its client URL, or none could be tried from here"
         }
         EtcdHealth::Unknown if member.is_connection_unknown => {

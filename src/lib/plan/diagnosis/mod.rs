@@ -28,12 +28,14 @@ mod stray;
 pub use checks::{Check, Outcome, Verdict, checks};
 pub use evidence::Evidence;
 pub use facts::{
-    Answer, Certificate, Contact, Etcd, Facts, Fault, Listing, Member, Node, Process, Role,
-    Sampled, Signer, Starter,
+    Answer, Applied, Certificate, Committed, Contact, DataHash, Etcd, Facts, Fault, Listing,
+    Member, Node, Process, Role, Sampled, Signer, Stalls, Starter,
 };
 use finding::{AFTER_ADDRESS_CHANGE, FIX, LEFT_TO_OPERATOR, MANUAL, QUORUM_LOST};
 pub use finding::{Finding, Problem, Repair, Severity};
-pub use machine::{ApiServerFault, Content, Disk, Instance, KubeletFault, Mount, Stray};
+pub use machine::{
+    ApiServerFault, Content, Disk, Instance, KubeletFault, ManifestCopy, Mount, Stray,
+};
 pub use members::fixed_in;
 
 /// All findings, the most urgent first.
@@ -78,7 +80,7 @@ fn withhold_unsafe_repairs(facts: &Facts, findings: &mut [Finding]) {
             }
             Some(Repair::Remove { .. }) => continue,
             Some(_) if is_in_doubt => "run this command again once the data is sound",
-            // This repair is allowed during a split, whose cure needs it: no member can join a
+            // This repair is allowed during a split, whose remedy needs it: no member can join a
             // member that is listed at a wrong URL.
             Some(Repair::UpdatePeerUrl { .. }) => continue,
             Some(_) if is_split => "run this command again once the members are one cluster",

@@ -1,11 +1,14 @@
 //! The findings about a member's machine and about certificates.
+//!
+//! They are: certificates that expire within 60 days, a CA file that etcd has not loaded yet, and
+//! copies of static pod manifests. None has a repair, so each finding says what to do by hand.
 
 use std::time::Duration;
 
 use etcd_operator_types::Timestamp;
 
 use super::Severity::{Critical, Warning};
-use super::{Certificate, Facts, Finding, Problem, Signer};
+use super::{Certificate, Facts, Finding, ManifestCopy, Problem, Signer};
 
 /// A certificate that expires sooner was not renewed in time. The alert EtcdCertificateExpires has
 /// the same limit.
@@ -23,9 +26,9 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
                     and run this command after each";
         Finding::new(Problem::CertificateExpires, Warning, evidence, next)
     }));
-    for (copy, original) in &node.copies {
+    for ManifestCopy { path, original } in &node.copies {
         let evidence =
-            format!("{copy} defines the same pod as {original}, and the kubelet may run either");
+            format!("{path} defines the same pod as {original}, and the kubelet may run either");
         let next = "move the copy out of the directory, on one node at a time, because the kubelet \
                     may restart the pod";
         all.push(Finding::new(Problem::DuplicateManifest, Warning, evidence, next));
@@ -52,21 +55,24 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
     let kind =
         |certificate: &Certificate| (certificate.expires > facts.now, renewal(certificate.signer));
     due.sort_by_key(|certificate| (kind(certificate), certificate.expires));
-    let finding = |group: &[&Certificate]| {
-        let (first, others) = group.split_first()?;
-        let date = first.expires.to_string().chars().take(10).collect::<String>();
-        let (severity, when) = match first.expires.since(facts.now).as_secs() {
-            0 => (Critical, format!("expired on {date}")),
-            left => (Warning, format!("expires on {date}, in {} days", left / DAY)),
-        };
-        let mut evidence = format!("{} {when}", first.name);
-        if !others.is_empty() {
-            let names = Vec::from_iter(others.iter().map(|certificate| certificate.name.as_str()));
-            evidence += &format!("; the same goes for {}", names.join(", "));
-        }
-        Some(Finding::new(Problem::CertificateExpires, severity, evidence, renewal(first.signer)))
+    let groups = due.chunk_by(|first, second| kind(first) == kind(second));
+    groups.filter_map(|group| expiry_of_group(group, facts.now)).collect()
+}
+
+/// One finding for certificates that are sorted by their expiry. It has the date of the first.
+fn expiry_of_group(group: &[&Certificate], now: Timestamp) -> Option<Finding> {
+    let (first, others) = group.split_first()?;
+    let date = first.expires.to_string().chars().take(10).collect::<String>();
+    let (severity, when) = match first.expires.since(now).as_secs() {
+        0 => (Critical, format!("expired on {date}")),
+        left => (Warning, format!("expires on {date}, in {} days", left / DAY)),
     };
-    due.chunk_by(|a, b| kind(a) == kind(b)).filter_map(finding).collect()
+    let mut evidence = format!("{} {when}", first.name);
+    if !others.is_empty() {
+        let names = Vec::from_iter(others.iter().map(|certificate| certificate.name.as_str()));
+        evidence += &format!("; the same goes for {}", names.join(", "));
+    }
+    Some(Finding::new(Problem::CertificateExpires, severity, evidence, renewal(first.signer)))
 }
 
 /// How to renew a certificate. kubeadm's expire together, so renewing only one would leave the others

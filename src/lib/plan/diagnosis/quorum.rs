@@ -1,7 +1,7 @@
 //! Why there is no quorum, from what this machine finds at each peer URL.
 //!
-//! The way in which a call fails names the cure: a refused connection means a stopped etcd, silence a
-//! firewall or a dead machine, and a failed handshake a wrong certificate. Those cures come before a
+//! The way in which a call fails names the remedy: a refused connection means a stopped etcd, silence a
+//! firewall or a dead machine, and a failed handshake a wrong certificate. Those remedies come before a
 //! recovery in the advice, because they lose no data.
 
 use etcd_operator_types::quorum_of;
@@ -15,13 +15,13 @@ use crate::{EtcdHealth, ListedMember, Tolerance};
 /// What keeps one voter out of the quorum.
 pub(super) struct Trouble {
     pub(super) symptom: String,
-    cure: String,
+    remedy: String,
 }
 
 /// The finding for failed reads, unless a fault of the only voter or a split already explains them.
 pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding> {
     let Listing::Failed(why) = &facts.listing else { return None };
-    let voters = Vec::from_iter(facts.members.iter().filter(|member| !member.listed.is_learner));
+    let voters = Vec::from_iter(facts.voters());
     let faults = facts.node.as_ref().map_or(&[][..], |node| &node.faults);
     if voters.is_empty() || voters.len() == 1 && !faults.is_empty() {
         return None;
@@ -39,17 +39,17 @@ pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding>
     let responding =
         voters.iter().filter(|voter| voter.listed.health != EtcdHealth::Unknown).count();
     // Claim no lost quorum if a majority only fails TLS, or has no URL that leads to it from here.
-    // Those members may well serve.
-    if responding == 0 && voters.iter().filter(|voter| voter.is_distrusted).count() >= needed {
+    // Those members may be serving.
+    if responding == 0 && voters.iter().filter(|voter| voter.cannot_be_asked).count() >= needed {
         return None;
     }
     let mut evidence = format!("{responding} of {count} voters respond, and a quorum is {needed}");
     for trouble in troubles(facts) {
         evidence += &format!("; {}", trouble.symptom);
     }
-    evidence.extend(quotation(facts));
+    evidence.extend(quote_last_warning(facts));
     let next = match advice_on_unstarted_voter(facts, &voters) {
-        Some(way) => way,
+        Some(advice) => advice,
         None if faults.iter().any(|fault| matches!(fault, Fault::Damaged(_))) => {
             "run this command on the other machines too, and see the finding above".into()
         }
@@ -75,8 +75,8 @@ fn last_resort(facts: &Facts) -> String {
     }
 }
 
-/// etcd's own words, if this machine's probes explain nothing.
-pub(super) fn quotation(facts: &Facts) -> Option<String> {
+/// A sentence with the last warning in etcd's log, if the calls to the peers show no cause.
+pub(super) fn quote_last_warning(facts: &Facts) -> Option<String> {
     let warning = facts.node.as_ref()?.warning.as_ref().filter(|_| troubles(facts).is_empty())?;
     Some(format!(". etcd's last warning here is: {warning}"))
 }
@@ -84,9 +84,12 @@ pub(super) fn quotation(facts: &Facts) -> Option<String> {
 /// Advice for a cluster of two voters of which one was added and has never started. That voter has
 /// cost the quorum but has no data, so dropping it loses nothing.
 fn advice_on_unstarted_voter(facts: &Facts, voters: &[&Member]) -> Option<String> {
-    let [a, b] = voters else { return None };
-    let (first, new) = if a.listed.name.is_empty() { (b, a) } else { (a, b) };
-    let is_unused = new.listed.name.is_empty() && !new.is_out_of_sight() && !facts.is_managed;
+    let (first, new) = match voters {
+        [new, first] if new.listed.name.is_empty() => (first, new),
+        [first, new] => (first, new),
+        _ => return None,
+    };
+    let is_unused = new.listed.name.is_empty() && !new.is_silent_but_may_run() && !facts.is_managed;
     is_unused.then(|| {
         format!(
             "start the new member so that it listens at {}. Or, if that is wrong and nothing runs \
@@ -99,14 +102,13 @@ fn advice_on_unstarted_voter(facts: &Facts, voters: &[&Member]) -> Option<String
     })
 }
 
-/// What is wrong with each voter as this machine sees it, and what cures that.
+/// What is wrong with each voter as this machine sees it, and its remedy.
 pub(super) fn troubles(facts: &Facts) -> Vec<Trouble> {
-    // Changed addresses look like wrong certificates or a firewall, whose cures do not help.
+    // Changed addresses look like wrong certificates or a firewall, whose remedies do not help.
     if let Some(trouble) = changed_address(facts) {
         return vec![trouble];
     }
-    let voters = facts.members.iter().filter(|member| !member.listed.is_learner);
-    voters.filter_map(|member| trouble(facts, member)).collect()
+    facts.voters().filter_map(|member| trouble(facts, member)).collect()
 }
 
 fn changed_address(facts: &Facts) -> Option<Trouble> {
@@ -120,12 +122,12 @@ fn changed_address(facts: &Facts) -> Option<Trouble> {
     let old = own.peer_urls.join(",");
     let symptom =
         format!("etcd lists {} at {old}, and its configuration says {new}", facts.name(own.id));
-    let cure = format!(
+    let remedy = format!(
         "give this machine its old address back, with etcd's configuration and certificates for \
          {old}, and run this command on the other machines too; see \
          docs/runbooks/addresses-changed.md#several-members"
     );
-    Some(Trouble { symptom, cure })
+    Some(Trouble { symptom, remedy })
 }
 
 fn trouble(facts: &Facts, member: &Member) -> Option<Trouble> {
@@ -143,17 +145,18 @@ fn trouble(facts: &Facts, member: &Member) -> Option<Trouble> {
         );
         return is_silent.then(|| Trouble {
             symptom,
-            cure: format!("run this command on the machine of {name}"),
+            remedy: format!("run this command on the machine of {name}"),
         });
     };
     let url = &contact.url;
     let is_own = facts.own().is_some_and(|own| own.listed.id == id);
     let is_stopped = is_own && facts.node.as_ref().is_some_and(|node| node.process.is_none());
-    let (what, cure) = match &contact.answer {
+    let (what, remedy) = match &contact.answer {
         _ if is_stopped => return None,
-        Answer::Etcd(_) => {
-            (identity::foreign(facts, contact)?, format!("see the finding Split about {name}"))
-        }
+        Answer::Etcd(_) => (
+            identity::sign_of_split(facts, contact)?,
+            format!("see the finding Split about {name}"),
+        ),
         Answer::Refused(why) if is_own || !is_silent => (
             format!("refuses connections ({why})"),
             format!("make {name} listen there with --listen-peer-urls, and check its firewall"),
@@ -186,22 +189,23 @@ fn trouble(facts: &Facts, member: &Member) -> Option<Trouble> {
             ),
         ),
     };
-    Some(Trouble { symptom: format!("{name} at {url} {what}"), cure })
+    Some(Trouble { symptom: format!("{name} at {url} {what}"), remedy })
 }
 
 /// What to do about a member of this machine that has no leader.
 pub(super) fn advice_on_peers(facts: &Facts) -> String {
-    let mut cures = Vec::from_iter(troubles(facts).into_iter().map(|trouble| trouble.cure));
-    cures.dedup();
-    match (cures.is_empty(), facts.own()) {
-        (false, _) => cures.join("; "),
-        (true, Some(own)) if facts.node.as_ref().is_some_and(|node| node.process.is_some()) => {
-            format!(
-                "this machine reaches its peers, so run this command on theirs: a firewall may keep \
+    let mut remedies = Vec::from_iter(troubles(facts).into_iter().map(|trouble| trouble.remedy));
+    remedies.dedup();
+    if !remedies.is_empty() {
+        return remedies.join("; ");
+    }
+    let is_running = facts.node.as_ref().is_some_and(|node| node.process.is_some());
+    match facts.own() {
+        Some(own) if is_running => format!(
+            "this machine reaches its peers, so run this command on theirs: a firewall may keep \
              them from {}",
-                own.listed.peer_urls.join(",")
-            )
-        }
-        (true, _) => format!("run this command on the machine of each member; see {MANUAL}"),
+            own.listed.peer_urls.join(",")
+        ),
+        Some(_) | None => format!("run this command on the machine of each member; see {MANUAL}"),
     }
 }

@@ -62,15 +62,15 @@ pub(super) fn how_to_replace(facts: &Facts, node: &Node) -> String {
 /// Whether the files say that there is no other member, and no other etcd contradicts them.
 fn is_alone(facts: &Facts, node: &Node) -> bool {
     let is_other = |contact: &super::Contact| {
-        matches!(contact.answer, Answer::Etcd(_)) && identity::foreign(facts, contact).is_some()
+        matches!(contact.answer, Answer::Etcd(_))
+            && identity::sign_of_split(facts, contact).is_some()
     };
     node.stored_members.max(facts.members.len()) == 1 && !facts.contacts.iter().any(is_other)
 }
 
 /// Whether `--fix` can salvage this etcd: kubeadm's only member, with its log in its data directory.
 pub(super) fn can_salvage(facts: &Facts, node: &Node) -> bool {
-    let wal_dir = &node.wal_dir;
-    is_alone(facts, node) && node.starter == Starter::Kubeadm && wal_dir.is_none()
+    is_alone(facts, node) && node.starter == Starter::Kubeadm && node.wal_dir.is_none()
 }
 
 /// The way back from damaged data. Each start of etcd overwrites more of it, so stopping it comes first.
@@ -80,9 +80,10 @@ pub(super) fn how_to_repair_data(facts: &Facts, node: &Node) -> String {
             // Killing etcd is enough. Its keeper (the operator's supervisor of etcd) checks the
             // database before it starts etcd again.
             let stop = node.process.map(|id| format!("stop this etcd with `kill {id}`; then "));
-            let next = match others_serve(facts, node) {
-                true => how_to_replace(facts, node),
-                false => how_to_recover(flags, others),
+            let next = if others_serve(facts, node) {
+                how_to_replace(facts, node)
+            } else {
+                how_to_recover(flags, others)
             };
             stop.unwrap_or_default() + &next
         }
@@ -116,19 +117,17 @@ fn how_to_recover(flags: &str, others: &[String]) -> String {
 
 fn how_to_salvage_by_hand(node: &Node) -> String {
     let dir = &node.data_dir;
-    let wal = &node.wal_dir;
     let name = &node.member_name;
     let peers = &node.configured_peer_urls;
     let cluster = Vec::from_iter(peers.iter().map(|url| format!("{name}={url}"))).join(",");
-    let (read, moved) = match wal {
-        Some(wal) => (format!(" --wal-dir {wal}"), format!(" && mv {wal} {wal}.damaged")),
-        None => Default::default(),
-    };
+    let wal_dir = node.wal_dir.as_ref();
+    let wal_flag = wal_dir.map(|wal| format!(" --wal-dir {wal}")).unwrap_or_default();
+    let move_wal = wal_dir.map(|wal| format!(" && mv {wal} {wal}.damaged")).unwrap_or_default();
     format!(
         "{} at once, because each start of etcd destroys more. Run `etcd-operator snapshot salvage \
-         {dir} {dir}/salvaged.db{read}`, and read its verdict. Then run `mv {dir}/member \
-         {dir}/member.damaged{moved} && etcdutl snapshot restore {dir}/salvaged.db --data-dir \
-         {dir}/restored{read} --name {name} --initial-cluster {cluster} \
+         {dir} {dir}/salvaged.db{wal_flag}`, and read its verdict. Then run `mv {dir}/member \
+         {dir}/member.damaged{move_wal} && etcdutl snapshot restore {dir}/salvaged.db --data-dir \
+         {dir}/restored{wal_flag} --name {name} --initial-cluster {cluster} \
          --initial-advertise-peer-urls {} --bump-revision 1000000000 --mark-compacted && chown -R \
          --reference {dir}/member.damaged {dir}/restored && mv {dir}/restored/member {dir}/`. Then \
          {}, and restart its clients. See {SALVAGE}",

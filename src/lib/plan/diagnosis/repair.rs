@@ -60,15 +60,23 @@ impl Repair {
             Self::FreeSpace { .. } if !self.needs_snapshot(facts) => {
                 "Disarm the alarm, because every database is below its quota".into()
             }
-            Self::FreeSpace { compacts } => format!(
-                "{} the members that are full ({pause}){}. No key is deleted{}",
-                if *compacts { "Compact the old revisions, then defragment" } else { "Defragment" },
-                if facts.space.full.is_empty() { "" } else { ", and disarm the alarm" },
-                match facts.members.iter().any(|member| is_down(&member.listed)) {
-                    true => ". A voter is down, so reads may pause on all members",
-                    false => "",
-                }
-            ),
+            Self::FreeSpace { compacts } => {
+                let work = if *compacts {
+                    "Compact the old revisions, then defragment"
+                } else {
+                    "Defragment"
+                };
+                let disarm =
+                    if facts.space.full.is_empty() { "" } else { ", and disarm the alarm" };
+                let warning = if facts.members.iter().any(|member| is_down(&member.listed)) {
+                    ". A voter is down, so reads may pause on all members"
+                } else {
+                    ""
+                };
+                format!(
+                    "{work} the members that are full ({pause}){disarm}. No key is deleted{warning}"
+                )
+            }
             Self::Defragment { members } => {
                 let names = Vec::from_iter(members.iter().map(|id| facts.name(*id)));
                 format!("Defragment {} ({pause})", names.join(", "))
@@ -186,19 +194,21 @@ fn free_space(facts: &Facts, listed: &[ListedMember], compacts: bool) -> Action 
 
 fn describe_salvage(facts: &Facts) -> String {
     let Some(node) = &facts.node else { return String::new() };
-    let is_due = node.faults.iter().any(|fault| matches!(fault, Fault::Damaged(_)));
-    let checks = match node.may_serve {
-        true => "Check the manifests, the kubelet and the space, and try the salvage on a copy",
-        false => "Check the manifests and the space",
+    let is_damaged = node.faults.iter().any(|fault| matches!(fault, Fault::Damaged(_)));
+    let checks = if node.may_serve {
+        "Check the manifests, the kubelet and the space, and try the salvage on a copy"
+    } else {
+        "Check the manifests and the space"
     };
-    match is_due || node.stopped_pods.iter().any(|pod| pod == "etcd") {
-        true => format!(
+    if is_damaged || node.stopped_pods.iter().any(|pod| pod == "etcd") {
+        format!(
             "{checks}. Stop etcd and the other control-plane pods, salvage {}, and keep its directory \
              `member` untouched under another name. Restore the result with a revision bump, start \
              the pods, and check that the API serves. If the result is partial, ask again",
             node.data_dir
-        ),
-        false => format!("Start {}, and check that the API serves", node.stopped_pods.join(", ")),
+        )
+    } else {
+        format!("Start {}, and check that the API serves", node.stopped_pods.join(", "))
     }
 }
 
@@ -212,7 +222,7 @@ pub fn refusal(facts: &Facts, member: MemberId) -> Option<String> {
     if facts.is_managed {
         return Some(super::LEFT_TO_OPERATOR.into());
     }
-    members::not_dead(facts, member)
+    members::why_not_removable(facts, member)
 }
 
 /// Translates a plan of the operator's rules into a step that this command can take.

@@ -16,12 +16,12 @@ const NEAR_QUOTA_PERCENT: u64 = 80;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let mut all = alarms(&facts.space, &facts.corrupt, |id| facts.name(id));
-    for finding in all
-        .iter_mut()
-        .filter(|finding| finding.problem == Problem::NoSpace && facts.corrupt.is_empty())
+    // No space is freed during the alarm CORRUPT, while the members disagree on their data.
+    if facts.corrupt.is_empty()
+        && let Some(finding) = all.iter_mut().find(|finding| finding.problem == Problem::NoSpace)
     {
-        let compacts = facts.space.databases.iter().any(|db| is_near(db.in_use, db));
-        finding.next = fix(facts, compacts);
+        let compacts = facts.space.databases.iter().any(|db| is_near_quota(db.in_use, db));
+        finding.next = if compacts { advice_on_compaction(facts) } else { FIX.into() };
         finding.repair = Some(Repair::FreeSpace { compacts });
     }
     if all.is_empty() {
@@ -30,17 +30,20 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
         );
     }
     if facts.has_backup == Some(false) {
-        let evidence = "no member has sent a snapshot since it started, and no backup was found";
-        let next = match facts.is_managed {
-            true => "run `kubectl etcd backup`; docs/backup.md has schedules",
-            false => {
-                "run `etcd-operator snapshot save DIRECTORY` on a schedule, with this command's \
-                 endpoints and credentials, and copy the files to another machine"
-            }
-        };
-        all.push(Finding::new(Problem::NoBackup, Advice, evidence.into(), next));
+        all.push(no_backup(facts));
     }
     all
+}
+
+fn no_backup(facts: &Facts) -> Finding {
+    let evidence = "no member has sent a snapshot since it started, and no backup was found";
+    let next = if facts.is_managed {
+        "run `kubectl etcd backup`; docs/backup.md has schedules"
+    } else {
+        "run `etcd-operator snapshot save DIRECTORY` on a schedule, with this command's \
+         endpoints and credentials, and copy the files to another machine"
+    };
+    Finding::new(Problem::NoBackup, Advice, evidence.into(), next)
 }
 
 /// The alarms, during which etcd rejects writes.
@@ -108,39 +111,39 @@ fn describe(space: &Space, db: &Database, name: &str) -> String {
     )
 }
 
-fn is_near(bytes: u64, db: &Database) -> bool {
+fn is_near_quota(bytes: u64, db: &Database) -> bool {
     percent(bytes, db.quota) >= NEAR_QUOTA_PERCENT
 }
 
 /// Whether a database is near its quota, and a defragmentation would change that or free much.
 pub(super) fn would_shrink(db: &Database) -> bool {
-    is_near(db.size, db) && (!is_near(db.in_use, db) || db.is_fragmented())
+    is_near_quota(db.size, db) && (!is_near_quota(db.in_use, db) || db.is_fragmented())
 }
 
 /// The advice to run `--fix`. If nothing compacts etcd regularly, it also advises automatic
 /// compaction, or the database would fill again.
-fn fix(facts: &Facts, compacts: bool) -> String {
-    match compacts && facts.has_history == Some(true) && !facts.is_compacted_regularly {
-        true => format!("{FIX}; then set --auto-compaction-retention=1h on all members"),
-        false => FIX.into(),
+fn advice_on_compaction(facts: &Facts) -> String {
+    if facts.has_history == Some(true) && !facts.is_compacted_regularly {
+        format!("{FIX}; then set --auto-compaction-retention=1h on all members")
+    } else {
+        FIX.into()
     }
 }
 
 fn near_quota(facts: &Facts) -> Option<Finding> {
-    let db = fullest(&facts.space).filter(|db| is_near(db.size, db))?;
+    let db = fullest(&facts.space).filter(|db| is_near_quota(db.size, db))?;
     let evidence = describe(&facts.space, db, &facts.name(db.member));
     let finding = |next: String| Finding::new(Problem::NearQuota, Warning, evidence, next);
-    Some(match would_shrink(db) {
-        true => when_healthy(facts, finding(FIX.into()), defragment(facts, would_shrink)),
-        false if facts.has_history == Some(true) => {
-            when_healthy(facts, finding(fix(facts, true)), Repair::FreeSpace { compacts: true })
-        }
-        false => finding(
-            "raise --quota-backend-bytes on all members; or delete what is not needed \
-             (`etcd-operator snapshot usage` lists it), and run this command again"
-                .into(),
-        ),
-    })
+    if would_shrink(db) {
+        return Some(when_healthy(facts, finding(FIX.into()), defragment(facts, would_shrink)));
+    }
+    if facts.has_history == Some(true) {
+        let repair = Repair::FreeSpace { compacts: true };
+        return Some(when_healthy(facts, finding(advice_on_compaction(facts)), repair));
+    }
+    let next = "raise --quota-backend-bytes on all members; or delete what is not needed \
+                (`etcd-operator snapshot usage` lists it), and run this command again";
+    Some(finding(next.into()))
 }
 
 fn unused_pages(facts: &Facts) -> Option<Finding> {
@@ -162,8 +165,9 @@ fn defragment(facts: &Facts, is_due: impl Fn(&Database) -> bool) -> Repair {
 /// Attaches the repair only if all members are healthy. A member pauses while it defragments, and
 /// with another member down, that could cost the quorum.
 fn when_healthy(facts: &Facts, finding: Finding, repair: Repair) -> Finding {
-    match facts.members.iter().all(|member| is_healthy(&member.listed)) {
-        true => finding.with(Some(repair)),
-        false => Finding { next: format!("once all members are healthy, {FIX}"), ..finding },
+    if facts.members.iter().all(|member| is_healthy(&member.listed)) {
+        finding.with_repair(Some(repair))
+    } else {
+        Finding { next: format!("once all members are healthy, {FIX}"), ..finding }
     }
 }

@@ -1,4 +1,7 @@
 //! The finding about an etcd that runs in the place of the machine's configured one.
+//!
+//! Only the administrator knows which of the two has the right data. So the finding shows the
+//! directory and the revision of both, gives advice for either case, and has no repair.
 
 use std::fmt;
 

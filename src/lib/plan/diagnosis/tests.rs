@@ -9,16 +9,20 @@ use crate::{Database, EtcdHealth, ListedMember};
 
 /// Three healthy members with fragmented databases. The first leads.
 fn fragmented() -> Facts {
-    let member = |n| {
-        let health = EtcdHealth::Healthy { is_leader: n == 1, lag: (0, Some(0)) };
-        let id = MemberId(n);
-        let name = format!("m{n}");
+    let member = |number| {
+        let health = EtcdHealth::Healthy { is_leader: number == 1, lag: (0, Some(0)) };
+        let id = MemberId(number);
+        let name = format!("m{number}");
         let peer_urls = Vec::new();
         Member::new(ListedMember { id, name, peer_urls, is_learner: false, health, is_slow: false })
     };
     let mut facts = Facts { members: (1..=3).map(member).collect(), ..Facts::default() };
-    let database =
-        |n| Database { member: MemberId(n), size: 1 << 30, in_use: 1 << 28, quota: 8 << 30 };
+    let database = |number| Database {
+        member: MemberId(number),
+        size: 1 << 30,
+        in_use: 1 << 28,
+        quota: 8 << 30,
+    };
     facts.space.databases = (1..=3).map(database).collect();
     facts
 }
@@ -58,7 +62,8 @@ fn each_minor_version_has_its_own_fix() {
     let fixed = |minor, patch| {
         fixed_in(&EtcdVersion::new(3, minor, patch)).map(|version| version.to_string())
     };
-    let found = [(4, 37), (5, 22), (5, 23), (6, 4), (6, 5), (7, 0)].map(|(a, b)| fixed(a, b));
+    let found = [(4, 37), (5, 22), (5, 23), (6, 4), (6, 5), (7, 0)]
+        .map(|(minor, patch)| fixed(minor, patch));
     let expected = [Some("3.5.23"), Some("3.5.23"), None, Some("3.6.5"), None, None];
     assert_eq!(found.each_ref().map(Option::as_deref), expected);
 }
@@ -85,7 +90,8 @@ fn a_corrupt_member_that_was_stopped_can_be_removed() {
     let member = MemberId(3);
     let mut facts = fragmented();
     facts.members[2].listed.health = EtcdHealth::Unknown;
-    (facts.corrupt, facts.declared_dead) = (vec![member], vec![member]);
+    facts.corrupt = vec![member];
+    facts.declared_dead = vec![member];
     assert_eq!(first_action(&facts), Some(Action::Remove { member }));
 }
 
@@ -94,7 +100,9 @@ fn an_alarm_is_disarmed_only_once_no_database_is_near_its_quota() {
     let mut facts = fragmented();
     facts.space.full = vec![MemberId(1)];
     for (db, percent) in facts.space.databases.iter_mut().zip([10, 10, 93]) {
-        (db.quota, db.size, db.in_use) = (100 << 20, percent << 20, 5 << 20);
+        db.quota = 100 << 20;
+        db.size = percent << 20;
+        db.in_use = 5 << 20;
     }
     assert_eq!(first_action(&facts), Some(Action::Defragment { member: MemberId(3) }));
     facts.space.databases[2].size = 5 << 20;
@@ -180,7 +188,7 @@ fn a_repair_ends_when_an_obstacle_appears_between_its_steps() {
     facts.members[1].listed.health = EtcdHealth::Unknown;
     facts.members[2].listed.health = EtcdHealth::Unknown;
     assert!(refusal(&remove, facts.clone()).contains("no quorum without it"));
-    facts.members[2].is_distrusted = true;
+    facts.members[2].cannot_be_asked = true;
     assert!(refusal(&remove, facts).contains("none could be tried"));
 }
 
