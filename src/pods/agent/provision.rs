@@ -55,7 +55,8 @@ impl Report {
 /// Provisions a member whose pod and certificates come from the controller. No pod is written
 /// before the certificates are on disk.
 pub(crate) fn from_spec(context: &MemberContext, inputs: &Inputs, report: &mut Report) {
-    let (args, spec) = (context.args(), &context.member.spec);
+    let args = context.args();
+    let spec = &context.member.spec;
     let has_certificates = sync_pki(context, &context.paths().pki(), KeySet::Member, report);
     if spec.role == Role::Candidate {
         if let Some(seat) = &spec.seat {
@@ -87,7 +88,8 @@ pub(crate) fn sync_pki(
     let spec = &context.member.spec;
     report.status.csr = report.record(keys::requests(pki, &spec.node_name, keys));
     let installed = spec.certificates.as_ref().and_then(|certificates| {
-        let (args, cluster) = (context.args(), context.cluster());
+        let args = context.args();
+        let cluster = context.cluster();
         let is_in_use = keys == KeySet::Member
             && (seat::has_member(args, cluster) || Relay::new(args, cluster).has_reached_etcd());
         let ca_change = if is_in_use { CaChange::Refused } else { CaChange::Allowed };

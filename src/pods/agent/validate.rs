@@ -66,7 +66,7 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
     }
     count("spec.recordings", spec.recordings.len())?;
     for (index, request) in spec.recordings.iter().enumerate() {
-        // It names a directory.
+        // The value becomes the name of a directory.
         name(&format!("spec.recordings[{index}].name"), &request.name)?;
         let field = format!("spec.recordings[{index}].windowSeconds");
         require(request.window_seconds >= 1, &field, "must be at least 1")?;
@@ -109,7 +109,7 @@ fn check_relay(relay: &RelaySpec) -> Checked {
     require((1..u16::MAX).contains(&relay.port), "spec.relay.port", "must be from 1 to 65534")?;
     let is_id = is_hex(&relay.cluster_id, 16);
     require(is_id, "spec.relay.clusterID", "must be 16 hexadecimal digits")?;
-    // It names a file.
+    // The value becomes the name of a file.
     let is_hash = relay.binary.as_ref().is_none_or(|binary| is_hex(binary, 64));
     require(is_hash, "spec.relay.binary", "must be 64 hexadecimal digits")?;
     let are_urls = relay.endpoints.iter().all(|url| strict_address(url).is_some());
@@ -118,9 +118,9 @@ fn check_relay(relay: &RelaySpec) -> Checked {
 }
 
 fn check_remote(field: &str, remote: Option<&RemoteBackup>) -> Checked {
-    let is_valid = remote.is_none_or(|it| {
-        let chain = it.chain.iter().flat_map(|chain| [&chain.snapshot, &chain.changes]);
-        chain.chain([&it.url]).all(|url| url.starts_with("https://")) && it.db_bytes >= 0
+    let is_valid = remote.is_none_or(|remote| {
+        let chain = remote.chain.iter().flat_map(|chain| [&chain.snapshot, &chain.changes]);
+        chain.chain([&remote.url]).all(|url| url.starts_with("https://")) && remote.db_bytes >= 0
     });
     require(is_valid, field, "must have an https:// URL and a size that is not negative")
 }
@@ -130,7 +130,7 @@ fn check_backups(requests: &[BackupRequest]) -> Checked {
     let mut names = BTreeSet::new();
     for (index, request) in requests.iter().enumerate() {
         let field = |name| format!("spec.backups[{index}].{name}");
-        // It names a directory.
+        // The value becomes the name of a directory.
         name(&field("name"), &request.name)?;
         lower_id(&field("id"), &request.id)?;
         require(

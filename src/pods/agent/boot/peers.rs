@@ -87,7 +87,8 @@ impl Peers {
             *latest.lock().unwrap_or_else(PoisonError::into_inner) = membership
         };
         let poll_one = |client: &Arc<dyn Endpoint>| {
-            let (client, record) = (Arc::clone(client), &record);
+            let client = Arc::clone(client);
+            let record = &record;
             async move {
                 loop {
                     if let Ok(list) = client.member_list(REQUEST_TIMEOUT).await

@@ -199,7 +199,8 @@ fn replace_with_file(dir: &Path) -> Result<(), Problem> {
     if dir.is_dir() {
         let (name, _) = free_name(dir)?;
         fs::rename(dir, &name).map_err(|error| Problem::file("rename", dir, &error))?;
-        let (data, kept) = (dir.display(), name.display());
+        let data = dir.display();
+        let kept = name.display();
         tracing::info!(%data, %kept, "renamed boot etcd's data");
     }
     if !dir.exists() {

@@ -10,7 +10,8 @@ use super::{files, kubeadm};
 use crate::args::AgentArgs;
 use crate::problem::Problem;
 
-/// Its value is the cluster's name. It differs from the members' label, by which they are counted.
+/// The label of helper pods, whose value is the cluster's name. Members have another label, so
+/// that a helper pod is not counted as a member.
 const CLUSTER_LABEL: &str = "etcd.database.coreos.com/proof-of";
 
 /// A pod that runs one of the operator's programs in an etcd image. It mounts the operator's

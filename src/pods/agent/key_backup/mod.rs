@@ -41,7 +41,7 @@ pub(crate) struct KeyBackup {
     rounds: u64,
 }
 
-/// A change of this starts a round.
+/// The inputs whose change starts a round.
 #[derive(PartialEq)]
 struct Trigger {
     request: Option<KeysRequest>,
@@ -103,7 +103,7 @@ async fn round(context: MemberContext) -> Result<Option<KeysReport>, String> {
 
 /// Starts or removes the pod, and reads its result.
 fn sync_pod(context: &MemberContext) -> Result<Found, Problem> {
-    // The member's pod is gone after a release or `kubeadm reset`, and this one goes with it.
+    // A release or `kubeadm reset` removes the member's pod, so the reader's is removed too.
     let member = manifest::on_disk(context.args(), context.cluster())?;
     let member = member.filter(|_| !context.paths().released_flag().exists());
     let Some((request, member)) = request(context).zip(member) else {

@@ -50,7 +50,8 @@ pub(super) fn remove(context: &MemberContext) -> Result<(), Problem> {
 }
 
 /// Copies the agent's binary, because the keeper's may be of a release without the reader. Returns
-/// its path within the cluster's directory. That has the hash, so an upgrade replaces the pod.
+/// the copy's path within the cluster's directory. The path contains the binary's hash, so an
+/// upgrade replaces the pod.
 fn install_program(context: &MemberContext) -> Result<String, Problem> {
     let hash = context.agent.hashes.own().and_then(|hash| hash.get(..12)).unwrap_or_default();
     let program = format!("{DIR}/bin/reader-{hash}");

@@ -32,12 +32,15 @@ fn next_entry(paths: &Paths) -> Option<PathBuf> {
 
 /// `reserve` is the percentage of the file system that stays free.
 pub(super) fn move_out(entry: &Path, paths: &Paths, reserve: u64) -> io::Result<()> {
-    let (archive, name) = (paths.moved_archive(), entry.file_name().unwrap_or_default());
-    let (to, partial) = (archive.join(name), archive.join(".partial"));
+    let archive = paths.moved_archive();
+    let name = entry.file_name().unwrap_or_default();
+    let to = archive.join(name);
+    let partial = archive.join(".partial");
     fs::create_dir_all(&archive)?;
     if !to.exists() {
         let _ = fs::remove_dir_all(&partial);
-        let (space, size) = (rustix::fs::statvfs(&archive)?, disk::size(entry)?);
+        let space = rustix::fs::statvfs(&archive)?;
+        let size = disk::size(entry)?;
         let usable = space.f_bavail.saturating_sub(space.f_blocks / 100 * reserve) * space.f_frsize;
         if size > usable || disk::size(&archive)? + size > ARCHIVE_LIMIT {
             return Err(io::ErrorKind::StorageFull.into());

@@ -59,7 +59,9 @@ pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&KubeadmEtcd>
     if paths.layout == Layout::Kubeadm {
         return paths;
     }
-    paths.with_kubeadm(&args.local_path(found.map_or(&args.data_root, |it| &it.member.data_dir)))
+    paths.with_kubeadm(
+        &args.local_path(found.map_or(&args.data_root, |found| &found.member.data_dir)),
+    )
 }
 
 /// The names in the cluster's `pki` directory, each with the file of kubeadm's that it links to.
@@ -67,8 +69,8 @@ pub(super) fn paths(args: &AgentArgs, cluster: &str, found: Option<&KubeadmEtcd>
 fn links(args: &AgentArgs, member: &Member) -> [(&'static str, PathBuf); 7] {
     let Certificates { ca, server_cert, server_key, peer_cert, peer_key } =
         member.certificates.clone();
-    let healthcheck =
-        ["crt", "key"].map(|it| member.pki_dir.join(format!("healthcheck-client.{it}")));
+    let healthcheck = ["crt", "key"]
+        .map(|extension| member.pki_dir.join(format!("healthcheck-client.{extension}")));
     // etcd runs without the health check's certificate, so that may be missing. The peer
     // certificate is valid for clients too.
     let exists = healthcheck.iter().all(|file| args.local_path(file).exists());
@@ -121,12 +123,13 @@ impl Node<'_> {
     /// Creates the links. Existing ones are changed only if all new targets are in directories that
     /// the running pods mount.
     fn link_certificates(&self, member: &Member) -> Result<(), Problem> {
-        let (args, pki) = (&self.agent.args, self.paths.pki());
+        let args = &self.agent.args;
+        let pki = self.paths.pki();
         let mounted = linked_directories(&self.paths);
         let links = links(args, member).map(|(name, to)| (pki.join(name), args.local_path(&to)));
         let is_usable =
-            |to: &Path| to.exists() && to.parent().is_some_and(|it| mounted.contains(it));
-        // They change together, because a certificate must match its key.
+            |to: &Path| to.exists() && to.parent().is_some_and(|parent| mounted.contains(parent));
+        // The links change together, because a certificate must match its key.
         if links.iter().all(|(_, to)| is_usable(to)) || links.iter().any(|(at, _)| !at.is_symlink())
         {
             links.iter().try_for_each(|(at, to)| link(to, at))?;
@@ -137,8 +140,8 @@ impl Node<'_> {
     /// Whether the data directory holds the data of the seat's member.
     pub(super) fn has_data(&self, seat: &Seat) -> Result<bool, Problem> {
         let paths = &self.paths;
-        let data =
-            disk::classify(paths, "").map_err(|it| Problem::file("read", &paths.data, &it))?;
+        let data = disk::classify(paths, "")
+            .map_err(|error| Problem::file("read", &paths.data, &error))?;
         Ok(seat::owner(seat).is_some_and(|owner| data == DataDir::Intact(owner)))
     }
 
@@ -155,17 +158,20 @@ impl Node<'_> {
         let is_new = |manifest: Manifest| {
             let marker =
                 |dir: PathBuf| self.paths.clone().with_kubeadm(&args.local_path(&dir)).marker();
-            !manifest.is_stand_in() && manifest.data_dir().is_some_and(|it| is_missing(&marker(it)))
+            !manifest.is_stand_in()
+                && manifest.data_dir().is_some_and(|dir| is_missing(&marker(dir)))
         };
         self.paths.kubeadm_flag().exists()
             && is_missing(&self.paths.released_flag())
-            && manifest::on_disk(args, self.cluster()).is_ok_and(|it| it.is_none())
-            && Manifest::read(&manifest_path(args)).is_ok_and(|it| it.is_some_and(is_new))
+            && manifest::on_disk(args, self.cluster()).is_ok_and(|own| own.is_none())
+            && Manifest::read(&manifest_path(args))
+                .is_ok_and(|manifest| manifest.is_some_and(is_new))
     }
 
     /// Removes the pods, and once they have stopped the files. Backups and archived data stay.
     pub(super) fn uninstall(&self) -> Result<(), Problem> {
-        let (args, paths) = (&self.agent.args, &self.paths);
+        let args = &self.agent.args;
+        let paths = &self.paths;
         if !paths.kubeadm_flag().exists() {
             return Ok(());
         }

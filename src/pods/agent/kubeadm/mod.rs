@@ -102,7 +102,9 @@ pub(crate) struct Tasks {
 impl Tasks {
     /// Does nothing unless [`provision`] has reported that the operator's files are installed.
     pub(crate) fn reconcile(&mut self, context: &MemberContext, status: &mut EtcdMemberStatus) {
-        let Some(status) = status.kubeadm.as_mut().filter(|it| it.installed) else { return };
+        let Some(status) = status.kubeadm.as_mut().filter(|kubeadm| kubeadm.installed) else {
+            return;
+        };
         self.takeovers.reconcile(context, status);
         archive::reconcile(context, &self.archive);
     }
@@ -196,7 +198,8 @@ impl<'a> Node<'a> {
             // The keeper's pod is replaced only while kubeadm's pod runs the member, which shows
             // that etcd works with the settings in this manifest.
             let may_replace = !found.manifest.is_stand_in() && self.kubeadm_runs_member()?;
-            let (args, pod) = (&self.agent.args, KubeadmPod::of(&found.manifest));
+            let args = &self.agent.args;
+            let pod = KubeadmPod::of(&found.manifest);
             member_pod::apply(args, self.cluster(), seat, &pod, may_replace)?;
         }
         self.exchange_manifests(&found.manifest, seat, &state, quorum)?;
@@ -211,9 +214,10 @@ impl<'a> Node<'a> {
         state: &State,
         quorum: Option<&QuorumCheck>,
     ) -> Result<(), Problem> {
-        let (args, file) = (&self.agent.args, manifest_path(&self.agent.args));
+        let args = &self.agent.args;
+        let file = manifest_path(&self.agent.args);
         let is_releasing =
-            seat.order.release.as_ref().is_some_and(|it| !state.has_consumed(&it.id));
+            seat.order.release.as_ref().is_some_and(|release| !state.has_consumed(&release.id));
         let result = match (manifest.is_stand_in(), is_releasing) {
             // On an empty directory, kubeadm's flags would bootstrap an empty cluster.
             (true, true)
@@ -256,7 +260,8 @@ impl<'a> Node<'a> {
     /// Whether a keeper's etcd is running. The state file is outdated after a power cut.
     fn keeper_has_etcd_process(&self) -> bool {
         let Ok(found) = &self.found else { return false };
-        let (proc, client) = (&self.agent.args.proc, found.member.client);
+        let proc = &self.agent.args.proc;
+        let client = found.member.client;
         processes::etcds(proc, client).len() > processes::boot_etcds(proc, client).len()
     }
 

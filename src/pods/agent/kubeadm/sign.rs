@@ -37,7 +37,8 @@ pub(super) fn sign(
 fn issue(path: &Path, certificate: &str, csr: &str) -> Result<String, SignError> {
     // kubeadm writes ca.key beside ca.crt, and cfssl ca-key.pem beside ca.pem.
     let stem = path.file_stem().unwrap_or_default().display();
-    let cfssl_key = Some(path.with_file_name(format!("{stem}-key.pem"))).filter(|it| it.exists());
+    let cfssl_key =
+        Some(path.with_file_name(format!("{stem}-key.pem"))).filter(|file| file.exists());
     let key = pki::read_file(&cfssl_key.unwrap_or_else(|| path.with_extension("key")))?;
     let ca = Ca::from_pem(&path.to_string_lossy(), certificate, key)?;
     Ok(ca.sign_controller(csr, clock::now())?)

@@ -29,7 +29,8 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(16);
 /// The delay from the closing of the listeners to SIGKILL, in which the requests in flight finish.
 /// etcd would keep its watches open for 7 s more.
 const KILL_DELAY: Duration = Duration::from_millis(400);
-/// After so many requests in a row have met an obstacle, it is not put down to a busy machine.
+/// How many requests in a row must fail to stop kubeadm's etcd before the takeover counts as
+/// failed. A busy machine can explain fewer.
 const ATTEMPTS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -65,7 +66,7 @@ pub(super) struct Takeovers {
 impl Takeovers {
     /// Starts the takeover if the keeper is waiting for it, and reports why it has failed.
     pub(super) fn reconcile(&mut self, context: &MemberContext, status: &mut KubeadmStatus) {
-        let Some(request) = context.active_seat().and_then(|it| it.order.adopt.as_ref()) else {
+        let Some(request) = context.active_seat().and_then(|seat| seat.order.adopt.as_ref()) else {
             return;
         };
         if is_keeper_waiting(context) {
@@ -101,7 +102,7 @@ impl Takeovers {
 #[derive(Clone, Copy)]
 enum Attempt {
     Stopped,
-    /// The keeper no longer waits long enough, so etcd was left alone.
+    /// The keeper might give up before etcd has stopped, so etcd was not signalled.
     TooLate,
 }
 
@@ -113,7 +114,8 @@ fn is_keeper_waiting(context: &MemberContext) -> bool {
 }
 
 async fn stop_etcd(context: MemberContext) -> Result<Attempt, TakeoverError> {
-    let (args, host) = (context.args(), &context.agent.host);
+    let args = context.args();
+    let host = &context.agent.host;
     let etcd = inspect(args)?.member;
     let port = Relay::new(args, context.cluster()).config()?.map(|config| config.port);
     let relay = host.relay_status(port.ok_or(TakeoverError::RelayUnhealthy)?).await;

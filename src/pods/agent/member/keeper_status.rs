@@ -24,7 +24,7 @@ pub(crate) fn read(
     let state = files::read_json::<State>(&paths.state())?;
     let in_use = CertificatesInUse {
         ca_expires_at: state.as_ref().and_then(ca::loaded_expiry),
-        ca_renewed: state.as_ref().is_some_and(|it| ca::is_renewed(it, paths, clock::now())),
+        ca_renewed: state.as_ref().is_some_and(|state| ca::is_renewed(state, paths, clock::now())),
         ..CertificatesInUse::default()
     };
     let state = state.map(|state| detect_killed_etcd(args, seat, state));

@@ -55,7 +55,8 @@ fn request(pki: &Path, kind: &str, node: &str) -> Result<String, Problem> {
     let unusable_key = |error: rcgen::Error| unusable("the key", &error);
     let key_file = pki.join(format!("{kind}.key"));
     let request_file = pki.join(format!("{kind}.csr"));
-    let (key, request) = (files::read(&key_file)?, files::read(&request_file)?);
+    let key = files::read(&key_file)?;
+    let request = files::read(&request_file)?;
     if let (Some(key), Some(request)) = (&key, &request)
         && request_matches(&request_file, request, key).map_err(unusable_key)?
     {

@@ -9,8 +9,8 @@ use etcd_operator_node::contract::Paths;
 use super::data_size::size;
 use crate::context::MemberContext;
 
-/// Only a new backup prunes a directory. An agent cannot read EtcdBackups, so one that has had none
-/// for longer than a monthly schedule takes counts as abandoned.
+/// Only a new backup prunes a directory. An agent cannot read EtcdBackups, so a directory counts as
+/// abandoned once it has had no backup for longer than the interval of a monthly schedule.
 const ABANDONED_AFTER: Duration = Duration::from_secs(32 * 86_400);
 /// The directory that only a continuous backup has.
 const SEGMENTS: &str = "history";
@@ -38,14 +38,15 @@ fn is_pruned(context: &MemberContext, dir: &Path) -> bool {
     if context.member.spec.recordings.iter().any(|request| dir.ends_with(&request.name)) {
         return true;
     }
-    let idle = fs::metadata(dir).and_then(|it| it.modified()).ok().and_then(|it| it.elapsed().ok());
+    let modified = fs::metadata(dir).and_then(|metadata| metadata.modified()).ok();
+    let idle = modified.and_then(|time| time.elapsed().ok());
     context.active_seat().is_some()
         && !dir.join(SEGMENTS).exists()
         && idle.is_none_or(|idle| idle < ABANDONED_AFTER)
 }
 
-/// A deleted cluster has no EtcdMember of its own that could report its directories. So that they
-/// are counted once, the first of the other clusters does.
+/// A deleted cluster has no EtcdMember that could report its directories. Only the first of the
+/// remaining clusters reports them, so that they are counted once.
 fn of_deleted_clusters(context: &MemberContext) -> Vec<PathBuf> {
     let managed = context.agent.managed.borrow().clone();
     if managed.first().is_none_or(|first| first != context.cluster()) {

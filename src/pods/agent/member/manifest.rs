@@ -52,7 +52,8 @@ pub(crate) fn apply(
     running: Option<&str>,
     replace: Replace,
 ) -> Result<bool, Problem> {
-    let (paths, node) = (args.paths(cluster), args.node_paths(cluster));
+    let paths = args.paths(cluster);
+    let node = args.node_paths(cluster);
     let inputs = Inputs::new(args, cluster, &seat.pod, seat.probe_port, &node);
     let digest = digest(&inputs)?;
     check_ownership(args, cluster)?;
@@ -214,7 +215,8 @@ pub(crate) fn exists(args: &AgentArgs, cluster: &str) -> bool {
 /// Fails if the manifest's path holds a file that this agent did not write. Its own manifest may be
 /// damaged or edited.
 pub(crate) fn check_ownership(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
-    let (path, own_dir) = (path(args, cluster), args.node_paths(cluster).dir);
+    let path = path(args, cluster);
+    let own_dir = args.node_paths(cluster).dir;
     let found = on_disk(args, cluster)?;
     // That manifest runs a member too. If it were replaced, all nodes would stop their members at
     // about the same time.

@@ -28,7 +28,9 @@ pub(crate) fn apply(
     priority: Priority,
     quorum: Option<&QuorumCheck>,
 ) -> Result<(), Problem> {
-    let (args, cluster, paths) = (context.args(), context.cluster(), context.paths());
+    let args = context.args();
+    let cluster = context.cluster();
+    let paths = context.paths();
     if !paths.order().exists() {
         manifest::check_ownership(args, cluster)?;
     }
@@ -88,7 +90,8 @@ pub(crate) enum RestartBlocked {
 /// replaced. The request alone is not enough, because it may be old, for example after a power cut.
 pub(crate) async fn check_quorum(context: &MemberContext) -> Option<QuorumCheck> {
     let seat = context.active_seat()?;
-    let (args, cluster) = (context.args(), context.cluster());
+    let args = context.args();
+    let cluster = context.cluster();
     let state = || files::read_json::<State>(&args.paths(cluster).state()).ok().flatten();
     let is_overruled = if let Some(release) = &seat.order.release {
         state().filter(|state| !state.has_consumed(&release.id))?;
@@ -128,7 +131,8 @@ pub(crate) fn owner(seat: &Seat) -> Option<Owner> {
 /// Releases the seat of a node that no longer has a member. Its order is to stop, and the manifest
 /// is removed once etcd has stopped and the data is archived. The keeper's state file stays.
 pub(crate) fn release(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> Result<(), Problem> {
-    let (cluster, lineage) = (&member.spec.cluster_name, member.spec.lineage);
+    let cluster = &member.spec.cluster_name;
+    let lineage = member.spec.lineage;
     let paths = args.paths(cluster);
     if !stop(args, member, seat)? {
         return Ok(());
@@ -156,7 +160,7 @@ pub(crate) fn stop(args: &AgentArgs, member: &EtcdMember, seat: &Seat) -> Result
     Ok(has_order)
 }
 
-/// Whether the keeper has archived all that it will. It archives only data that it knows to belong
+/// Whether the keeper has nothing left to archive. It archives only data that it knows to belong
 /// to a removed member, so an empty or damaged directory, or another member's data, stays.
 fn is_archived(paths: &Paths, lineage: i64, seat: &Seat, state: &State) -> bool {
     let Some(id) = &seat.order.archive else { return true };

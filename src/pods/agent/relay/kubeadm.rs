@@ -14,7 +14,8 @@ use crate::host::static_pods::{self, Access};
 /// The relay's settings that follow from kubeadm's manifest.
 pub(crate) fn overrides(manifest: &Manifest, member: &Member) -> Overrides {
     let local = (Ipv4Addr::LOCALHOST, Ports::SELF_HOSTED.client_http).into();
-    let (address, member) = (member.loopback, vec![local, member.client]);
+    let address = member.loopback;
+    let member = vec![local, member.client];
     Overrides {
         image: manifest.image().to_owned(),
         tls: TlsPolicy::of(|flag| manifest.value(flag)),

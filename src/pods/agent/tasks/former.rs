@@ -24,7 +24,7 @@ pub(crate) struct Former {
 }
 
 impl Former {
-    /// Returns its part of `status.recordings`.
+    /// Returns the entries of `status.recordings` for the former copies.
     pub(crate) fn reconcile(&mut self, context: &MemberContext) -> Vec<Recording> {
         let requests = &context.member.spec.former_recordings;
         if self.listed.as_ref().is_none_or(|(last, at)| last != requests || at.elapsed() > INTERVAL)

@@ -24,7 +24,7 @@ use crate::problem::Problem;
 #[derive(Default)]
 pub(crate) struct Recorders(BTreeMap<String, Running>);
 
-/// A recorder is restarted when this changes.
+/// The settings whose change restarts a recorder.
 #[derive(Clone, PartialEq)]
 struct Config {
     request: Request,

@@ -79,7 +79,8 @@ pub async fn rehearse(args: RehearsalArgs) -> Result<(), Infallible> {
 
 async fn repeat(args: &RehearsalArgs) -> Infallible {
     let paths = Paths::of(args.dir.clone(), PathBuf::new());
-    let (file, mut failures) = (report_file(&paths), 0);
+    let file = report_file(&paths);
+    let mut failures = 0;
     loop {
         // The agent reports a relay that is not healthy.
         let Some(port) = healthy_relay(&paths).await else {
@@ -108,7 +109,8 @@ async fn healthy_relay(paths: &Paths) -> Option<u16> {
 }
 
 async fn rehearse_once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> Report {
-    let (member, mut report) = (format!("https://{}", args.member), Report::default());
+    let member = format!("https://{}", args.member);
+    let mut report = Report::default();
     let open = sockets::read(&AgentArgs::default()).ok();
     let connections = open.zip(args.loopback).map(|(all, at)| api_server::connections(&all, at));
     if connections == Some(0) {
@@ -119,15 +121,15 @@ async fn rehearse_once(args: &RehearsalArgs, paths: &Paths, relay_port: u16) -> 
     match check_as_api_server(args, &member, &etcd_operator_relay::url(relay_port)).await {
         Ok(connect_time) => {
             let count = connections.and_then(|count| u32::try_from(count).ok()).unwrap_or(0);
-            // The API server opens them all at once.
+            // The API server opens all its connections at once.
             let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
             report.reconnect_seconds = connect_time.saturating_mul(count).as_secs() / cores;
         }
         Err(finding) => report.findings.push(finding.to_string()),
     }
-    report
-        .findings
-        .extend(check_as_peer(&paths.pki(), &member).await.err().map(|it| it.to_string()));
+    report.findings.extend(
+        check_as_peer(&paths.pki(), &member).await.err().map(|finding| finding.to_string()),
+    );
     report
 }
 

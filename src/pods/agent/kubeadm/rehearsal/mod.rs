@@ -91,7 +91,8 @@ fn pod(args: &AgentArgs, cluster: &str, found: &KubeadmEtcd) -> Result<Pod, ApiS
     }
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     // The pod runs the relay's binary, which is upgraded to the agent's before any takeover.
-    let (name, image) = (pod_name(cluster), found.manifest.image());
+    let name = pod_name(cluster);
+    let image = found.manifest.image();
     let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();
     for (volume, mount) in volumes_with(&server, &used) {

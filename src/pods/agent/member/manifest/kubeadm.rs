@@ -43,7 +43,8 @@ pub(crate) fn apply(
     wanted: &KubeadmPod,
     may_replace: bool,
 ) -> Result<(), Problem> {
-    let (paths, node) = (args.paths(cluster), args.node_paths(cluster));
+    let paths = args.paths(cluster);
+    let node = args.node_paths(cluster);
     let inputs = KubeadmInputs::new(args, cluster, seat, wanted, &node);
     let digest = digest(&inputs)?;
     check_ownership(args, cluster)?;

@@ -57,8 +57,10 @@ impl<'a> Inputs<'a> {
         node: &'a Paths,
     ) -> Self {
         let Pod { image, labels, annotations, requests, limits, template } = pod;
-        let (dir, data) = (&node.dir, &node.data);
-        let (namespace, template) = (&args.namespace, *template);
+        let dir = &node.dir;
+        let data = &node.data;
+        let namespace = &args.namespace;
+        let template = *template;
         Self {
             namespace,
             cluster,
@@ -116,7 +118,8 @@ pub(super) fn render(
 }
 
 fn container(inputs: &Inputs<'_>, digest: &str) -> Container {
-    let (dir, data) = (inputs.dir.to_string_lossy(), inputs.data.to_string_lossy());
+    let dir = inputs.dir.to_string_lossy();
+    let data = inputs.data.to_string_lossy();
     let port = inputs.probe_port.to_string();
     let flags = ["keeper", "--dir", &dir, "--data", &data, "--etcd", ETCD, "--probe-port", &port];
     let quantities = |map: &BTreeMap<String, String>| {

@@ -76,10 +76,8 @@ impl KubeadmPod {
             let text = |amount: &Value| amount.as_str().map_or(amount.to_string(), str::to_owned);
             amounts.flatten().map(|(name, amount)| (name.clone(), text(amount))).collect()
         };
-        let (mut volumes, mut mounts): (Vec<Volume>, Vec<VolumeMount>) = (
-            parse_or_default(manifest.field("/spec/volumes")),
-            parse_or_default(manifest.of_container("volumeMounts")),
-        );
+        let mut volumes: Vec<Volume> = parse_or_default(manifest.field("/spec/volumes"));
+        let mut mounts: Vec<VolumeMount> = parse_or_default(manifest.of_container("volumeMounts"));
         // The member's pod has the data directory already, at its path on the node, and does not
         // create it if it is missing.
         let data = manifest.data_dir();
@@ -89,7 +87,7 @@ impl KubeadmPod {
         });
         volumes.retain(|volume| mounts.iter().any(|mount| mount.name == volume.name));
         let words: [Vec<String>; 2] =
-            ["command", "args"].map(|it| parse_or_default(manifest.of_container(it)));
+            ["command", "args"].map(|field| parse_or_default(manifest.of_container(field)));
         let verbatim = Arguments::new(words.iter().flatten().skip(1).map(String::as_str));
         Self {
             pod: Pod {
@@ -127,8 +125,10 @@ impl KubeadmPod {
     pub(super) fn extend(&self, args: &AgentArgs, spec: &mut PodSpec) {
         // The prefix keeps the names apart from those of the operator's volumes.
         let renamed = |name: &str| format!("kubeadm-{name}");
-        let volumes =
-            self.volumes.iter().map(|it| Volume { name: renamed(&it.name), ..it.clone() });
+        let volumes = self
+            .volumes
+            .iter()
+            .map(|volume| Volume { name: renamed(&volume.name), ..volume.clone() });
         spec.volumes.get_or_insert_default().extend(volumes);
         for container in &mut spec.containers {
             let manifest = args.static_pod_path.join(MANIFEST);
@@ -137,8 +137,10 @@ impl KubeadmPod {
             command.push(format!("--image={}", self.pod.image));
             command.extend(self.arguments.iter().map(|argument| format!("--etcd-arg={argument}")));
             container.env.get_or_insert_default().extend(self.environment.clone());
-            let mounts =
-                self.mounts.iter().map(|it| VolumeMount { name: renamed(&it.name), ..it.clone() });
+            let mounts = self
+                .mounts
+                .iter()
+                .map(|mount| VolumeMount { name: renamed(&mount.name), ..mount.clone() });
             container.volume_mounts.get_or_insert_default().extend(mounts);
             container.resources = Some(self.resources());
             let context = container.security_context.get_or_insert_default();
@@ -153,7 +155,8 @@ impl KubeadmPod {
 
     /// Huge pages and devices are left out, because their requests cannot be below their limits.
     fn resources(&self) -> ResourceRequirements {
-        let (mut requests, mut limits) = (BTreeMap::new(), BTreeMap::new());
+        let mut requests = BTreeMap::new();
+        let mut limits = BTreeMap::new();
         for (name, most) in MAX_REQUESTS {
             let limit = self.pod.limits.get(name);
             limits.extend(limit.map(|limit| (name.to_owned(), Quantity(limit.clone()))));
@@ -163,7 +166,8 @@ impl KubeadmPod {
                 requests.insert(name.to_owned(), Quantity(lower.to_owned()));
             }
         }
-        let [requests, limits] = [requests, limits].map(|it| Some(it).filter(|it| !it.is_empty()));
+        let [requests, limits] =
+            [requests, limits].map(|amounts| Some(amounts).filter(|map| !map.is_empty()));
         ResourceRequirements { requests, limits, claims: None }
     }
 }
