@@ -262,7 +262,9 @@ impl Endpoints {
             },
             // With `--root`, do not try the default port: whatever listens there has nothing to do
             // with the mounted machine's files.
-            (None, None) if !machine.is_own() => Self { urls: Vec::new(), source: "--root".into() },
+            (None, None) if !machine.is_at_own_root() => {
+                Self { urls: Vec::new(), source: "--root".into() }
+            }
             (None, None) => {
                 Self { urls: vec!["127.0.0.1:2379".into()], source: "etcdctl's default".into() }
             }

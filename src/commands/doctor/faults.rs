@@ -216,7 +216,7 @@ fn missing_manifest(machine: &Machine, facts: &Facts) -> Option<Fault> {
 /// An old container is no fault while an etcd responds, or while the control plane is elsewhere.
 fn stopped_container(machine: &Machine, facts: &Facts) -> Option<Fault> {
     // With `--root`, etcd's default port is not tried.
-    let has_no_endpoint = !machine.is_own() && machine.api_server.is_none();
+    let has_no_endpoint = !machine.is_at_own_root() && machine.api_server.is_none();
     let has_failed = matches!(facts.listing, Listing::Failed(_));
     let is_silent = facts.members.is_empty() && (has_failed || has_no_endpoint);
     let is_missed = is_silent && machine.nodes_in_containers.is_empty();

@@ -78,7 +78,7 @@ pub(crate) fn last_kubernetes_error(log: &str) -> Option<String> {
 fn journal(machine: &Machine, unit: &str) -> Option<String> {
     let mut command = Command::new("journalctl");
     command.args(["--unit", unit, "--lines=2000", "--output=cat", "--no-pager", "--quiet"]);
-    if !machine.is_own() {
+    if !machine.is_at_own_root() {
         command.arg("--root").arg(machine.path("/"));
     }
     Some(String::from_utf8_lossy(&command.output().ok()?.stdout).into())

@@ -30,12 +30,13 @@ const MAX_CALLERS: usize = 16;
 /// A peer URL to call.
 pub(crate) struct Target {
     pub(crate) url: String,
-    /// Why the URL is called, which decides whether its silence is a problem.
+    /// Why the URL is called. A silent `ConfiguredPeer` keeps the check for a split cluster from
+    /// passing, unless the operator runs the cluster. A silent `PossiblePeer` is ignored.
     pub(crate) role: Role,
 }
 
 /// A response to an HTTP request.
-pub(crate) struct Page {
+pub(crate) struct HttpPage {
     pub(crate) response: Response,
     pub(crate) clock_offset_ms: Option<i64>,
 }
@@ -47,13 +48,13 @@ pub(crate) struct Peer {
     pub(crate) clock_offset_ms: Option<i64>,
 }
 
-/// Gets a page. The error says in which way the server has failed.
+/// Gets a page. A failure is returned as the [`Answer`] from which the diagnosis takes its advice.
 pub(crate) async fn get(
     url: &str,
     tls: Option<ClientConfig>,
     path: &str,
     timeout: Duration,
-) -> Result<Page, Answer> {
+) -> Result<HttpPage, Answer> {
     let sent = clock::now();
     // `timeout` is the limit for one request. This call also has to open the connection, so it gets
     // twice as long.
@@ -61,7 +62,7 @@ pub(crate) async fn get(
     let response = response.ok_or_else(|| Answer::NoEtcdReply("no response in time".into()))?;
     let response = response.map_err(|error| classify(&error))?;
     let clock_offset_ms = response.date.and_then(|date| clock_offset_ms(date, sent, clock::now()));
-    Ok(Page { response, clock_offset_ms })
+    Ok(HttpPage { response, clock_offset_ms })
 }
 
 /// How far the server's clock is ahead, by its `Date` header. A slow response allows no estimate.
@@ -77,7 +78,7 @@ fn clock_offset_ms(date: Timestamp, sent: Timestamp, received: Timestamp) -> Opt
 }
 
 /// A TLS alert or a closed connection means that the server rejects our certificate. Any other TLS
-/// error means that we do not trust the server's.
+/// error means that we do not trust the server's. `Refused` means that nothing listens.
 fn classify(error: &HttpError) -> Answer {
     let text = error.to_string();
     match error {
@@ -103,7 +104,7 @@ pub(crate) async fn ask(local: &Local, targets: Vec<Target>, timeout: Duration) 
 
 async fn ask_one(target: Target, tls: Option<ClientConfig>, timeout: Duration) -> Peer {
     let Target { url, role } = target;
-    let Page { response, clock_offset_ms } = match get(&url, tls, "/members", timeout).await {
+    let HttpPage { response, clock_offset_ms } = match get(&url, tls, "/members", timeout).await {
         Ok(page) => page,
         Err(answer) => {
             let contact = Contact { url, role, answer };
@@ -142,7 +143,7 @@ pub(crate) async fn unlisted(machine: &Machine, local: &Local, listed: &[Member]
     for candidate in candidates {
         let is_listed = listed.iter().any(|member| member.peer_urls.contains(&candidate.url));
         let is_duplicate = targets.iter().any(|target| target.url == candidate.url);
-        if !is_listed && !is_duplicate && !is_own(&candidate.url, &listeners).await {
+        if !is_listed && !is_duplicate && !leads_to_local_etcd(&candidate.url, &listeners).await {
             targets.push(candidate);
         }
     }
@@ -153,6 +154,7 @@ pub(crate) async fn unlisted(machine: &Machine, local: &Local, listed: &[Member]
 fn configured_peers(local: &Local, listed: &[Member]) -> Vec<Target> {
     let etcd = &local.program;
     // etcd ignores the flag once it has data, so the flag may name members that have left since.
+    // Their silence is a problem only if the cluster is known never to have removed a member.
     let has_removed = Db::open(&etcd.database()).and_then(|mut db| db.has_removed_members());
     let role = if has_removed.unwrap_or(true) { Role::PossiblePeer } else { Role::ConfiguredPeer };
     let is_known =
@@ -178,7 +180,7 @@ fn callers(machine: &Machine, listener: &str) -> Vec<Target> {
 }
 
 /// Whether a URL leads to this machine's etcd. Another port of the machine may have another member.
-async fn is_own(url: &str, listeners: &[String]) -> bool {
+async fn leads_to_local_etcd(url: &str, listeners: &[String]) -> bool {
     let is_own_port =
         listeners.is_empty() || listeners.iter().any(|listener| port_of(listener) == port_of(url));
     is_own_port && is_here(url).await

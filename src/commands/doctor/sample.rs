@@ -14,7 +14,7 @@ use etcd_operator_plan::{Database, EtcdHealth, ListedMember};
 use etcd_operator_types::{EtcdVersion, MemberId, Timestamp};
 
 use crate::local::Local;
-use crate::peers::Page;
+use crate::peers::HttpPage;
 
 /// etcd's quota unless it reports another.
 const DEFAULT_QUOTA: u64 = 2 << 30;
@@ -26,7 +26,7 @@ const CONVINCING_SYNCS: u64 = 50;
 pub(crate) struct Sample {
     pub(crate) status: MemberStatus,
     pub(crate) metrics: Option<Metrics>,
-    pub(crate) page: Option<Page>,
+    pub(crate) page: Option<HttpPage>,
 }
 
 impl Sample {

@@ -112,7 +112,12 @@ impl List {
             .any(|status| !status.recordings.is_empty());
         if has_recordings {
             let leadership = lease::leadership(session).await?;
-            recorders::verify(&mut backups, &Agents::list(session).await, leadership, clock::now());
+            recorders::mark_doubtful_copies(
+                &mut backups,
+                &Agents::list(session).await,
+                leadership,
+                clock::now(),
+            );
         }
         show(self.format, &backups)?;
         for cluster in session.list::<EtcdCluster>(&ListParams::default()).await.iter().flatten() {

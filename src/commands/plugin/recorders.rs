@@ -63,7 +63,7 @@ impl Agents {
 
 /// Gives a reason to each copy whose recorder is not known to run. Its last window then ends with
 /// its last report, and not now.
-pub(crate) fn verify(
+pub(crate) fn mark_doubtful_copies(
     backups: &mut [EtcdBackup],
     agents: &Agents,
     leadership: Leadership,
@@ -156,7 +156,7 @@ pub(crate) mod tests {
                 json!({"name": "b", "node": node, "path": "/b", "time": time, "windows": [window]});
             let backup = json!({"metadata": {}, "spec": {}, "status": {"recordings": [copy]}});
             let mut backups: [EtcdBackup; 1] = [serde_json::from_value(backup).unwrap()];
-            verify(&mut backups, &Agents(pods), leadership, NOW);
+            mark_doubtful_copies(&mut backups, &Agents(pods), leadership, NOW);
             let copy = &backups[0].status.as_ref().unwrap().recordings[0];
             assert_eq!(copy.reason, expected, "{copy:?}");
             assert_eq!(copy.times(NOW)[0].1 == NOW, expected.is_empty(), "{copy:?}");

@@ -23,7 +23,7 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::error::KubectlError;
-use super::past::history::after;
+use super::past::history::object_after;
 use super::past::resources::{describe, get, has_code, merge, read_at, replace};
 use super::past::target::{ObjectNamespace, Target};
 use super::past::{Consumer, Past, Place, SourceFlags, failed, shown, start_of};
@@ -218,7 +218,7 @@ async fn last_differing_version(
     live: &Object,
 ) -> Result<Object, KubectlError> {
     for change in past.answer.changes.iter().rev() {
-        let Some(value) = after(target, change, past).await? else { continue };
+        let Some(value) = object_after(target, change, past).await? else { continue };
         let version = live.with(value);
         if is_terminating(&version.value) || version.essence() == live.essence() {
             continue;

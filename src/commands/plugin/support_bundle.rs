@@ -48,17 +48,17 @@ impl SupportBundle {
         let clusters: Vec<EtcdCluster> = session.list(&all).await?;
         let cluster_names: Vec<String> = clusters.iter().map(ResourceExt::name_any).collect();
         let mut archive = Archive::create(self.file)?;
-        archive.yaml(
+        archive.add_redacted(
             "etcdclusters.yaml",
-            Ok(clusters.into_iter().map(without_environment).collect()),
+            Ok(clusters.into_iter().map(without_etcd_env).collect()),
         )?;
         let members = session.list::<EtcdMember>(&all).await;
-        archive.yaml(
+        archive.add_redacted(
             "etcdmembers.yaml",
             members.map(|members| members.into_iter().map(without_backup_access).collect()),
         )?;
-        archive.yaml("etcdbackups.yaml", session.list::<EtcdBackup>(&all).await)?;
-        archive.yaml("etcdrestores.yaml", session.list::<EtcdRestore>(&all).await)?;
+        archive.add_redacted("etcdbackups.yaml", session.list::<EtcdBackup>(&all).await)?;
+        archive.add_redacted("etcdrestores.yaml", session.list::<EtcdRestore>(&all).await)?;
         archive.add("versions.txt", versions(session).await)?;
         archive.add("status.txt", status::text(session).await)?;
 
@@ -71,13 +71,14 @@ impl SupportBundle {
                     .await;
             // The quorum guards match both selectors.
             pods.extend(members.into_iter().filter(|pod| !is_operator_pod(pod)));
-            archive.yaml("endpoints.yaml", endpoints(session, &cluster).await)?;
+            archive.add_redacted("endpoints.yaml", endpoints(session, &cluster).await)?;
         }
-        archive.yaml("events.yaml", events(session, &pods).await)?;
+        archive.add_redacted("events.yaml", events(session, &pods).await)?;
         for pod in &pods {
             logs(session, pod, &mut archive).await?;
         }
-        archive.yaml("pods.yaml", Ok(pods.into_iter().map(without_variables).collect()))?;
+        archive
+            .add_redacted("pods.yaml", Ok(pods.into_iter().map(without_container_env).collect()))?;
         archive.finish()?;
         Ok(Verdict::Healthy)
     }
@@ -119,8 +120,9 @@ async fn logs(session: &Session, pod: &Pod, archive: &mut Archive) -> Result<(),
     let name = pod.name_any();
     for container in pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten())
     {
-        let which = if container.restart_count > 0 { &[false, true][..] } else { &[false][..] };
-        for previous in which.iter().copied() {
+        let previous_flags =
+            if container.restart_count > 0 { &[false, true][..] } else { &[false][..] };
+        for previous in previous_flags.iter().copied() {
             let params = LogParams {
                 container: Some(container.name.clone()),
                 tail_lines: Some(LOG_TAIL_LINES),
@@ -159,7 +161,7 @@ fn is_relevant(event: &Event, pods: &[String]) -> bool {
 }
 
 /// Removes `spec.pod.etcdEnv`, which may hold credentials.
-fn without_environment(mut cluster: EtcdCluster) -> EtcdCluster {
+fn without_etcd_env(mut cluster: EtcdCluster) -> EtcdCluster {
     if let Some(pod) = &mut cluster.spec.pod {
         pod.etcd_env = None;
     }
@@ -185,7 +187,7 @@ fn without_backup_access(mut member: EtcdMember) -> EtcdMember {
 }
 
 /// Removes the containers' environment variables, which may hold credentials.
-fn without_variables(mut pod: Pod) -> Pod {
+fn without_container_env(mut pod: Pod) -> Pod {
     if let Some(spec) = &mut pod.spec {
         spec.containers
             .iter_mut()
@@ -237,7 +239,8 @@ impl Archive {
             .map_err(|source| KubectlError::File { path: self.path.clone(), source })
     }
 
-    fn yaml<K: ResourceExt + Serialize>(
+    /// Adds objects as YAML, without their field managers and the annotations of other tools.
+    fn add_redacted<K: ResourceExt + Serialize>(
         &mut self,
         name: &str,
         objects: Result<Vec<K>, KubectlError>,

@@ -3,12 +3,15 @@
 //! The records up to the compaction are applied in order, so each key ends with its last one. Stale
 //! pages must not bring back deleted keys: if `a=1` is found at revision 5, and another page shows
 //! that the compaction has removed it, then `a` was changed or deleted later.
+//!
+//! Lost revisions (*holes*), and keys whose last record is not proven, are noted in the keyspace.
+//! The report lists them, and calls the salvage partial.
 
 use std::io;
 
 use crate::keyspace::Keyspace;
 use crate::log::Log;
-use crate::record::{Files, Record, are_of_one_key};
+use crate::record::{Files, Record, have_same_key};
 use crate::tree::{Boundary, Forest, Proof};
 use crate::{buckets, copies, fill};
 
@@ -56,7 +59,7 @@ fn by_name(records: &[Record]) -> impl DoubleEndedIterator<Item = &[Record]> {
 
 /// The last revision that etcd has written twice, as it does when it starts on damaged data.
 fn last_conflict(records: &[Record]) -> Option<i64> {
-    let copies = by_name(records).rfind(|copies| !are_of_one_key(copies))?;
+    let copies = by_name(records).rfind(|copies| !have_same_key(copies))?;
     copies.first().map(|copy| copy.revision)
 }
 

@@ -4,6 +4,9 @@
 //! Unlike records, their entries change, so pages of different ages must not be mixed. Each bucket is
 //! taken whole from the newest root page under which it is intact. For example, the users may come
 //! from the last commit, and the roles, whose page that commit has lost, from the one before.
+//!
+//! The buckets go into the salvaged snapshot, a lost one as empty. If authentication was in use and
+//! its users or roles are lost, the salvage fails, unless a backup has them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

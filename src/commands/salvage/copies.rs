@@ -3,6 +3,9 @@
 //!
 //! A value of 6 kB spans two blocks, and a power cut may have let only one of them reach the disk. An
 //! older page may still have the whole value, and the log's checksum can tell which copy that is.
+//!
+//! The chosen copy becomes the key's value. If it may be torn and no later write replaces it, the
+//! report names the key, and calls the salvage partial.
 
 use std::io;
 

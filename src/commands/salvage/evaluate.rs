@@ -3,6 +3,9 @@
 //! The log does not say whether a request succeeded. "If `a` was last written at revision 5, put
 //! `a=2`" writes one record or none, depending on the keyspace. Only a request that writes takes a
 //! revision, so a single misjudged one would shift all later revisions.
+//!
+//! The salvaged snapshot would then have a write that etcd rejected, or lack one that it
+//! acknowledged. Only a surviving record can reveal that, and makes the result partial.
 
 use std::collections::HashSet;
 use std::io;

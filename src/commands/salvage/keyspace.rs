@@ -31,7 +31,8 @@ pub(crate) struct Keyspace<'a> {
     by_lease: Option<HashMap<i64, BTreeSet<Bytes>>>,
 }
 
-/// Where a keyspace may differ from the one that etcd had.
+/// Where a keyspace may differ from the one that etcd had. Whatever is left here after the replay,
+/// apart from deleted keys, is reported as a doubt and makes the salvage partial.
 #[derive(Default)]
 pub(crate) struct Uncertain {
     /// The revisions that no file has, in order.

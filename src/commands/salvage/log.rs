@@ -4,6 +4,9 @@
 //! their content. If only entry 40 puts `a=1`, and only the record of revision 17 is `a=1`, then entry
 //! 40 wrote revision 17. The index also has what else decides whether a request succeeded:
 //! [`alarms`], [`leases`] and authentication.
+//!
+//! The matches tell the replay at which entry to start, and vouch for values that may be damaged. A
+//! wrong match skips or repeats writes, and a missing one can make the salvage partial.
 
 mod alarms;
 mod leases;

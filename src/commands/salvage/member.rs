@@ -18,6 +18,8 @@ pub(crate) struct Member<'a> {
     pub(crate) evidence: Evidence<'a>,
     /// The result of the replay. `None` if there is no keyspace from which to start.
     pub(crate) outcome: Option<Outcome<'a>>,
+    /// The number of the cluster's other voters, which the report gives. If there are any, the
+    /// member may have lagged, so they or a backup may have later writes.
     pub(crate) other_voters: usize,
 }
 

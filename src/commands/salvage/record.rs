@@ -31,9 +31,8 @@ pub(crate) struct Record {
     pub(crate) offset: u64,
     pub(crate) length: u32,
     pub(crate) has_lease: bool,
-    /// Whether the record is neither the first nor the last of its leaf, and so lies strictly
-    /// inside the range that this leaf covers. `Coverage::was_compacted_away` needs this to tell
-    /// the record's own leaves from ranges that span its name without having it.
+    /// Whether the record is neither the first nor the last of its leaf.
+    /// `Coverage::was_compacted_away` counts such copies, to recognise a stale record.
     pub(crate) has_both_neighbours: bool,
     /// Whether the record spans several disk blocks. A power cut may then have let only some of
     /// them reach the disk, which leaves the record *torn*.
@@ -67,7 +66,7 @@ impl Record {
 
 /// Whether the copies of one record, which are ordered by their digests, agree in the key. If not,
 /// etcd has written that revision twice.
-pub(crate) fn are_of_one_key(copies: &[Record]) -> bool {
+pub(crate) fn have_same_key(copies: &[Record]) -> bool {
     copies.first().map(Record::key) == copies.last().map(Record::key)
 }
 
@@ -178,6 +177,7 @@ impl Digest {
     }
 
     pub(crate) fn of_put(key: &[u8], value: &[u8]) -> Self {
+        // `max` keeps the checksum from being 0, which stands for a deletion.
         Self { key: KeyId::of(key), value: crc32c(1, value).max(1) }
     }
 

@@ -2,6 +2,8 @@
 //!
 //! The tags are those of etcd's `raft_internal.proto` and `rpc.proto`. An update by an API server,
 //! for example, is a [`Txn`] with one [`Compare`] of the key's revision, and one [`Put`] on success.
+//!
+//! A salvage decodes the log with these types, to recover the writes that a damaged database lacks.
 
 use prost::Message;
 use prost::bytes::Bytes;
@@ -34,7 +36,7 @@ pub(crate) struct Request {
     pub(crate) auth: Option<Auth>,
 }
 
-/// The requests of etcd's own authentication that show it in use, or change it.
+/// The requests that change etcd's own authentication, and the login, which proves it enabled.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub(crate) enum Auth {
     #[prost(bytes = "bytes", tag = "1000")]
@@ -228,10 +230,14 @@ impl Request {
 }
 
 impl Compare {
-    /// The revision in which the client expects the key to have been written last, if it tests that.
+    /// The revision of the key's last write according to the client, if this is a test of
+    /// `mod_revision` for equality, as in an API server's updates and deletions. If that write is
+    /// lost, the salvage assumes that the test held. It would otherwise take the request for
+    /// failed, and leave the key missing or outdated.
     pub(crate) fn expected_revision(&self) -> Option<i64> {
-        let tests_that = self.target() == Target::Modified && self.operator() == Operator::Equal;
-        tests_that.then_some(self.modified)
+        let tests_mod_revision =
+            self.target() == Target::Modified && self.operator() == Operator::Equal;
+        tests_mod_revision.then_some(self.modified)
     }
 }
 
@@ -241,8 +247,9 @@ impl Op {
         self.txn.iter().flat_map(|txn| txn.success.iter().chain(&txn.failure))
     }
 
-    /// Whether any branch, at any depth, deletes a key or a range that has it.
+    /// Whether any branch, at any depth, deletes this key, alone or within a range.
     pub(crate) fn may_delete(&self, key: &Bytes) -> bool {
+        // In etcd, an empty `end` means the one key, and a zero byte all keys from there on.
         let has_key = |delete: &Delete| match *delete.end {
             [] => delete.key == key,
             [0] => delete.key <= key,
@@ -252,6 +259,8 @@ impl Op {
     }
 
     /// The writes in all branches, at any depth. A deletion of a range is known by its first key.
+    /// By these digests a record is matched with its log entry, which tells where the replay
+    /// starts.
     pub(crate) fn possible_writes(&self) -> Vec<Digest> {
         let put = self.put.iter().map(|put| Digest::of_put(&put.key, &put.value));
         let deletion = self.delete.iter().map(|delete| Digest::of_deletion(&delete.key));

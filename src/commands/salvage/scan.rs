@@ -1,10 +1,13 @@
 //! Reads every page of a database, whether or not a tree still reaches it.
 //!
 //! bbolt writes a changed page to another place, and leaves the old one until it reuses that. So a
-//! record whose current page is lost may survive in an older one. A record never changes, so each
-//! one that is found is true. Only absence can mislead, which is the subject of [`crate::tree`].
+//! record whose current page is lost may survive in an older one. A record never changes, so an
+//! intact copy of any age will do. [`crate::tree`] finds out which records are missing.
 //!
 //! A page is known by a header with its own ID: the block at 40,960 starts one if it says "page 10".
+//!
+//! A *record* is one change to one key, and its [`Name`] is its revision and sub-revision. A
+//! [`Root`] is a commit's list of buckets, and points at the *top* page of each bucket's own tree.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -237,25 +240,25 @@ fn for_each_page(
     file.rewind()?;
     let mut input = BufReader::with_capacity(1 << 20, file);
     let mut unfinished = None::<Unfinished>;
-    let mut block = Vec::new();
+    let mut chunk = Vec::new();
     for id in 0.. {
-        block.clear();
-        if (&mut input).take(page_size).read_to_end(&mut block)? == 0 {
+        chunk.clear();
+        if (&mut input).take(page_size).read_to_end(&mut chunk)? == 0 {
             break;
         }
         // A header also ends an unfinished page. That page is stale, and the blocks into which it
         // overflowed have been reused.
-        let has_header = Page(&block).has_id(id);
+        let has_header = Page(&chunk).has_id(id);
         let has_ended =
             |page: &mut Unfinished| has_header || page.bytes.len() as u64 >= page.length;
         if let Some(page) = unfinished.take_if(has_ended) {
             visit(page.id, page.bytes.into());
         }
         if has_header {
-            let length = (Page(&block).span() * page_size).min(LARGEST_PAGE);
-            unfinished = Some(Unfinished { id, bytes: block.clone(), length });
+            let length = (Page(&chunk).span() * page_size).min(LARGEST_PAGE);
+            unfinished = Some(Unfinished { id, bytes: chunk.clone(), length });
         } else if let Some(page) = &mut unfinished {
-            page.bytes.extend_from_slice(&block);
+            page.bytes.extend_from_slice(&chunk);
         }
     }
     if let Some(page) = unfinished {

@@ -2,6 +2,9 @@
 //!
 //! A value has no checksum, but Kubernetes stores protobuf or JSON, whose structure most damage
 //! breaks. A block of zeros between the fields of a Pod, for example, is no valid field.
+//!
+//! A key whose value spans disk blocks and fails this check is left out of the salvaged snapshot
+//! and reported, because one such object makes every list of its resource fail.
 
 use etcd_operator_etcd::db::field;
 use prost::encoding::{DecodeContext, decode_key, skip_field};

@@ -12,6 +12,9 @@
 //! 10:00:20  configmap/other              burst 2
 //! 10:00:40  the ReplicaSet of web        burst 1, because its owner is
 //! ```
+//!
+//! `history` lists each burst as one event, and hides routine deletions. `undelete` without a name
+//! or a time takes the last burst that matches, and leaves routine deletions out.
 
 use std::collections::{HashMap, HashSet};
 
@@ -84,7 +87,7 @@ impl<'a> Grouping<'a> {
             group.namespaces.insert(&deletion.key.namespace);
             group.resources.insert(&deletion.key.resource);
         }
-        if let Some(release) = deletion.record_of()
+        if let Some(release) = deletion.stored_helm_release()
             && deletion.ended != Some(deletion.began)
         {
             self.uninstallations.insert(release, (deletion, index));
@@ -105,7 +108,7 @@ impl<'a> Grouping<'a> {
 
     /// The class of a deletion that inherits none. It starts a group if it needs one.
     fn own_class(&mut self, deletion: &'a Deletion) -> Class {
-        if let Some(release) = deletion.record_of()
+        if let Some(release) = deletion.stored_helm_release()
             && let Some((first_record, group)) = self.uninstallations.get(&release)
             && first_record.was_under_way_at(deletion.began)
         {

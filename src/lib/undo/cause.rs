@@ -3,6 +3,9 @@
 //! The garbage collector deletes the dependents of an owner. A *container*, which is a namespace or
 //! a CustomResourceDefinition, takes the objects in it. Only the order of revisions decides here, so
 //! neither a clock nor an unrelated deletion changes the result.
+//!
+//! `undelete` brings back a named object with all that its deletion has caused. So a missed cause
+//! leaves a dependent deleted, and a false one brings back what was deleted on purpose.
 
 use std::collections::HashMap;
 

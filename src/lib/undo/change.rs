@@ -1,4 +1,7 @@
 //! The changes of objects, as far as their keys and metadata tell them.
+//!
+//! `history` lists them, and `undelete` chooses among the deletions. Both pass over routine
+//! changes, so the predicates here decide what a user is shown as a loss, and gets back.
 
 use std::time::Duration;
 
@@ -132,7 +135,7 @@ impl Deletion {
 
     /// If the object is a Secret in which Helm records a revision of a release: the namespace and
     /// the name of that release.
-    pub(crate) fn record_of(&self) -> Option<(&str, &str)> {
+    pub(crate) fn stored_helm_release(&self) -> Option<(&str, &str)> {
         Some((&self.key.namespace, self.key.release()?))
     }
 

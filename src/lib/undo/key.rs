@@ -1,4 +1,7 @@
 //! What a key in etcd says about its object. A key is `PREFIX/[GROUP/]RESOURCE/[NAMESPACE/]NAME`.
+//!
+//! A key is readable even if its value is encrypted. An object whose key is not parsed is unknown
+//! to `undelete` and to the summary of `history`.
 
 use std::fmt;
 
@@ -119,6 +122,8 @@ impl Key {
         format!("{}.{}", self.resource, self.group).trim_end_matches('.').to_owned()
     }
 
+    /// Whether the object's deletion is always routine. `undelete` selects it only if the user
+    /// names its kind, and never together with its namespace or owner.
     pub(crate) fn is_transient(&self) -> bool {
         // The plugin starts these temporary pods to read a backup, and deletes them afterwards.
         // Their deletion is no accident to undo.
@@ -126,6 +131,7 @@ impl Key {
         reads_the_past || TRANSIENT.contains(&&*self.qualified())
     }
 
+    /// Whether such an object returns by itself if it has a controller, so that it is no loss.
     pub(crate) fn is_replaceable(&self) -> bool {
         REPLACEABLE.contains(&&*self.qualified())
     }

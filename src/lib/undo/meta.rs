@@ -1,6 +1,9 @@
 //! The metadata of a stored object, which is laid out alike in every kind and version.
 //!
 //! Built-in objects are stored as protobuf, and custom resources as JSON. The types here decode both.
+//!
+//! The owners decide what `undelete` brings back together. A controller or an expiry can make a
+//! deletion routine, which `history` hides. The digest tells an edit from a change of the status.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher as _};

@@ -1,4 +1,7 @@
 //! The order in which objects must come back.
+//!
+//! `undelete` creates them in this order. An object that comes too early may be refused, or its
+//! controller may create an empty replacement for what is not back yet.
 
 use std::collections::{BTreeMap, HashSet};
 

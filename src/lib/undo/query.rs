@@ -1,4 +1,6 @@
 //! The objects that a user means, as the arguments of `kubectl delete` name them.
+//!
+//! `undelete` starts from the deletions that match, and adds what those have caused.
 
 use serde::{Deserialize, Serialize};
 

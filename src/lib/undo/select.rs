@@ -66,7 +66,8 @@ pub struct Selection {
     pub related: Vec<usize>,
     /// Not chosen: what earlier bursts took from a named namespace, shortly before it was deleted.
     pub earlier: Vec<usize>,
-    /// Not chosen: the last deletions of the objects that have come back since, and were deleted again.
+    /// Not chosen: the last deletions of objects that went with a named one, came back, and were
+    /// deleted again.
     pub deleted_again: Vec<usize>,
     /// Not chosen: the other deletions of the named objects.
     pub repeated: Vec<usize>,
@@ -78,7 +79,7 @@ pub fn select(all: &[Deletion], query: &Query, scope: Scope) -> Selection {
     let mut choice = Choice { all, query, scope, chosen: BTreeMap::new() };
     let named = choice.add_named();
     let deleted_again = choice.add_consequences(&named);
-    let needed = choice.add_needed_containers();
+    let needed = choice.add_namespaces_and_crds();
     let related = choice.related(&named, &deleted_again);
     Selection {
         named: named.iter().map(|(index, _)| *index).collect(),
@@ -122,6 +123,7 @@ impl<'a> Choice<'a> {
     fn add_named(&mut self) -> Vec<Indexed<'a>> {
         let mut named: Vec<_> =
             self.query.patterns.iter().flat_map(|pattern| self.named_by(pattern)).collect();
+        // Choose the first deletion of each key, and drop the others from the list.
         named.retain(|deletion| self.choose(*deletion));
         named
     }
@@ -150,6 +152,7 @@ impl<'a> Choice<'a> {
         } else if deletion.key.is_transient() {
             pattern.kind != Kind::Any
         } else {
+            // A deletion without a burst is routine.
             deletion.burst.is_some() || self.scope == Scope::Objects
         };
         // `is_selected` says whether the object's labels match the query's label selector (`-l`).
@@ -220,7 +223,7 @@ impl<'a> Choice<'a> {
     /// The objects that were deleted when a Helm release was uninstalled, and not in an upgrade.
     /// `record` is the deletion of a Secret in which Helm stored that release.
     fn uninstalled_with(&self, record: &Deletion) -> Vec<Indexed<'a>> {
-        let Some(release) = record.record_of() else { return Vec::new() };
+        let Some(release) = record.stored_helm_release() else { return Vec::new() };
         // Deleting a namespace removes Helm's Secrets and the release's objects in any order. So if
         // the Secret's deletion has a cause, the span of that cause counts.
         let removal = record.root.and_then(|root| self.all.get(root)).unwrap_or(record);
@@ -233,7 +236,7 @@ impl<'a> Choice<'a> {
 
     /// Step 3: chooses and returns the namespaces and CRDs without which the chosen objects cannot
     /// exist. The other objects that were deleted with them are not chosen.
-    fn add_needed_containers(&mut self) -> Vec<usize> {
+    fn add_namespaces_and_crds(&mut self) -> Vec<usize> {
         let mut needed_at = HashMap::<Key, i64>::new();
         for (_, deletion) in self.chosen.values() {
             needed_at

@@ -13,7 +13,7 @@ use etcd_operator_types::MemberId;
 use futures::future::join_all;
 
 use super::connections::Cluster;
-use crate::peers::{self, Page};
+use crate::peers::{self, HttpPage};
 use crate::sample::{Sample, Watched};
 
 /// A URL that has not responded.
@@ -85,7 +85,7 @@ impl Cluster {
         None
     }
 
-    async fn metrics_page(&self, url: &str) -> Option<Page> {
+    async fn metrics_page(&self, url: &str) -> Option<HttpPage> {
         peers::get(url, self.access.tls.clone(), "/metrics", self.access.timeout).await.ok()
     }
 
@@ -111,6 +111,6 @@ fn has_too_few_syncs(first: &Sample, last: &Sample) -> bool {
     both.is_some_and(|(first, last)| last.syncs.since(first.syncs).is_none())
 }
 
-fn parse_metrics(page: &Page) -> Option<Metrics> {
+fn parse_metrics(page: &HttpPage) -> Option<Metrics> {
     Metrics::parse(str::from_utf8(&page.response.body).ok()?)
 }

@@ -30,7 +30,7 @@ pub(crate) struct Machine {
     pub(super) root: PathBuf,
     pub(crate) etcd: Option<Local>,
     pub(crate) api_server: Option<Program>,
-    /// Set if `etcd` runs in the place of a configured one.
+    /// Set if the running etcd has taken the client port of another one that is configured here.
     pub(crate) stray: Option<Stray>,
     /// Why etcd's manifest cannot be read, if it exists.
     pub(crate) unreadable: Option<String>,
@@ -94,7 +94,8 @@ impl Machine {
                 .is_ok_and(|namespace| enter(namespace).is_ok())
     }
 
-    /// The processes of a control-plane program, in the machine's own network.
+    /// The processes of a control-plane program in the machine's own network, which a salvage ends.
+    /// An etcd on another client port is not this member, and is left out.
     pub(crate) fn processes_of(&self, name: &str) -> Vec<Process> {
         let mut processes = self.processes().on_host_network(name);
         if name == "etcd" {
@@ -122,7 +123,7 @@ impl Machine {
     }
 
     /// Whether programs such as `journalctl` see the same machine.
-    pub(crate) fn is_own(&self) -> bool {
+    pub(crate) fn is_at_own_root(&self) -> bool {
         self.root == Path::new("/")
     }
 

@@ -13,6 +13,7 @@ pub enum SalvageError {
     #[error(
         "the repair has failed: {0}. The data is unchanged, and what served before serves again"
     )]
+    /// The repair was rolled back, and the pods run on the old data again.
     ServesAgain(Cause),
     #[error(
         "the repair has failed: {cause}. The data is unchanged, but the control plane did not come \
@@ -34,14 +35,17 @@ pub enum SalvageError {
 pub enum Cause {
     #[error(transparent)]
     File(#[from] PathError),
+    /// The disk has too little free space.
     #[error(transparent)]
     Room(#[from] RoomError),
+    /// Reading the damaged files, or building the new data, has failed.
     #[error(transparent)]
     Salvage(#[from] etcd_operator_salvage::Error),
     #[error(transparent)]
     ApiServer(#[from] ApiServerError),
     #[error("another `doctor --fix` is working on this data; wait until it has ended")]
     OtherRepair,
+    /// The kubelet's directory has a second manifest for a control-plane pod.
     #[error("{0} would keep its pod running; move it out of that directory first")]
     Copy(String),
     #[error("{0}; correct that file first, or its pod would not start again")]

@@ -12,7 +12,8 @@ use crate::local::{Machine, STOPPED_PODS};
 
 /// Holds the name under which the damaged data is kept.
 const ARCHIVE: &str = "archive";
-/// Exists from the consent to a partial result until the API serves that result.
+/// Exists from the consent to a partial result until the API serves that result. It keeps
+/// kube-controller-manager stopped, which would delete the objects whose owner is lost.
 const PARTIAL: &str = "partial";
 /// Holds an [`Attempt`]. Release 0.4.0 does not write it.
 const ATTEMPT: &str = "attempt.json";

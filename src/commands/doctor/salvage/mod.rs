@@ -53,7 +53,7 @@ pub(crate) async fn run(
         journal: Journal::of(machine),
         data: DataDir::of(machine, node),
     };
-    let _lock = run.data.lock_out_other_repairs().map_err(SalvageError::Refused)?;
+    let _repair_lock = run.data.lock_out_other_repairs().map_err(SalvageError::Refused)?;
     // Salvage only data that is damaged now. After an interrupted run, the administrator may have
     // put intact data there.
     let is_damaged = node.faults.iter().any(|fault| matches!(fault, Fault::Damaged(_)));
@@ -77,7 +77,7 @@ impl Run<'_> {
     }
 
     /// What served before this run or an interrupted one stopped it.
-    fn stopped_service(&self) -> Option<Served> {
+    fn served_before_stop(&self) -> Option<Served> {
         let served = self.journal.attempt()?.served?;
         served.pods.iter().any(|pod| self.pods.is_stopped(pod)).then_some(served)
     }
@@ -86,7 +86,7 @@ impl Run<'_> {
     async fn build_and_archive(&self) -> Result<String, Cause> {
         self.remove_work_dir();
         checks::before_stop(self.machine, self.node, &self.data)?;
-        let mut attempt = Attempt::new(self.stopped_service());
+        let mut attempt = Attempt::new(self.served_before_stop());
         self.journal.write_attempt(&attempt)?;
         let mut consents = Consents::new(self.console);
         if self.node.may_serve {
@@ -102,11 +102,12 @@ impl Run<'_> {
 
         self.console.say("Stopping etcd and the other control-plane pods");
         self.pods.remove_manifests()?;
-        self.pods.until_stopped("etcd").await?;
-        let _lock = self.data.input().lock()?;
+        self.pods.stop_processes("etcd").await?;
+        // Held until the data is archived, so that an etcd that starts late cannot write to it.
+        let _database_lock = self.data.input().lock()?;
         self.build(&attempt, &mut consents)?;
         // End any etcd that has started meanwhile. It waits for the lock with the old file open.
-        self.pods.until_stopped("etcd").await?;
+        self.pods.stop_processes("etcd").await?;
         self.data.archive_as(&archive)?;
         Ok(archive)
     }
@@ -151,7 +152,7 @@ impl Run<'_> {
             return SalvageError::Unfinished(cause);
         }
         self.remove_work_dir();
-        let error = match self.stopped_service() {
+        let error = match self.served_before_stop() {
             Some(served) => match self.serve_again(&served, &cause).await {
                 Ok(()) => SalvageError::ServesAgain(cause),
                 Err(restart) => SalvageError::NotServingAgain { cause, restart: Box::new(restart) },
@@ -177,8 +178,8 @@ impl Run<'_> {
     async fn install(&self, archive: &str) -> Result<(), Cause> {
         self.data.install(self.journal.attempt().as_ref())?;
         self.console.say(&format!("The damaged data is kept in {}/{archive}", self.data.shown));
-        for pod in CONTROL_PLANE.into_iter().filter(|pod| self.pods.was_stopped(pod)) {
-            self.pods.until_stopped(pod).await?;
+        for pod in CONTROL_PLANE.into_iter().filter(|pod| self.pods.has_saved_manifest(pod)) {
+            self.pods.stop_processes(pod).await?;
         }
         Ok(())
     }
@@ -210,7 +211,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Removes the work directory that the journal names, which no user has made.
+    /// Removes only the work directory that the journal names, and so never a user's directory.
     fn remove_work_dir(&self) {
         if let Some(attempt) = self.journal.attempt() {
             self.data.work_dir(&attempt).remove();

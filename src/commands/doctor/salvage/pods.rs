@@ -31,12 +31,13 @@ pub(super) struct Pods<'a> {
 
 impl Pods<'_> {
     /// Whether a repair has moved the pod's manifest away. The administrator may have written another.
-    pub(super) fn was_stopped(&self, pod: &str) -> bool {
+    pub(super) fn has_saved_manifest(&self, pod: &str) -> bool {
         self.manifest(STOPPED_PODS, pod).exists()
     }
 
+    /// Whether a repair has moved the pod's manifest away, and the kubelet has no other.
     pub(super) fn is_stopped(&self, pod: &str) -> bool {
-        self.was_stopped(pod) && !self.manifest(STATIC_PODS, pod).exists()
+        self.has_saved_manifest(pod) && !self.manifest(STATIC_PODS, pod).exists()
     }
 
     /// Takes all manifests of the control plane away from the kubelet.
@@ -62,7 +63,7 @@ impl Pods<'_> {
     }
 
     /// Ends the processes of a pod whose manifest is gone.
-    pub(super) async fn until_stopped(&self, program: &'static str) -> Result<(), Cause> {
+    pub(super) async fn stop_processes(&self, program: &'static str) -> Result<(), Cause> {
         let started = clock::instant();
         let mut last_seen = started;
         while started.elapsed() < STOP_TIMEOUT {

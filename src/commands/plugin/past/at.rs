@@ -1,5 +1,8 @@
 //! `at`: runs a command against the cluster as it was, by pointing its `KUBECONFIG` at a temporary
 //! API server.
+//!
+//! A [`Place`] is the node and the backup from which that server is started, and a [`Past`] is the
+//! running server.
 
 use std::ffi::OsString;
 use std::os::unix::process::ExitStatusExt as _;
@@ -18,7 +21,7 @@ use crate::session::Session;
 
 /// The variables that are removed from the command's environment. With them, Helm would bypass the
 /// kubeconfig, and show the live cluster as if it were the past.
-const OVERRIDES: [&str; 4] =
+const REMOVED_VARIABLES: [&str; 4] =
     ["HELM_KUBEAPISERVER", "HELM_KUBECONTEXT", "HELM_KUBETOKEN", "HELM_KUBECAFILE"];
 
 #[derive(Args)]
@@ -74,7 +77,7 @@ impl At {
         let mut command = tokio::process::Command::new(program);
         command.args(args).env("KUBECONFIG", past.kubeconfig()).kill_on_drop(true);
         command.env("KUBECACHEDIR", past.dir.path().join("cache"));
-        for variable in OVERRIDES {
+        for variable in REMOVED_VARIABLES {
             command.env_remove(variable);
         }
         let status = command.status().await;

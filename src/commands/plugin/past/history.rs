@@ -89,7 +89,7 @@ impl History {
         let mut rows = Vec::new();
         let mut old = None;
         for change in &past.answer.changes {
-            let new = after(target, change, past).await?;
+            let new = object_after(target, change, past).await?;
             let mut row = row(change, old.as_ref(), new.as_ref());
             for field in &mut row.fields {
                 if !self.diff {
@@ -111,7 +111,7 @@ impl History {
 }
 
 /// The object as a change has left it.
-pub(crate) async fn after(
+pub(crate) async fn object_after(
     target: &Target,
     &Change { revision, version, .. }: &Change,
     past: &Past,
@@ -148,10 +148,12 @@ fn text(rows: &[Row]) -> String {
         [row.revision.to_string(), time, row.change.into(), row.manager.clone(), paths]
     }));
     let values = rows.iter().map(|row| {
-        let shown = row.fields.iter().filter(|field| field.old.is_some() || field.new.is_some());
-        shown.map(ToString::to_string).collect::<String>()
+        let with_values =
+            row.fields.iter().filter(|field| field.old.is_some() || field.new.is_some());
+        with_values.map(ToString::to_string).collect::<String>()
     });
     let table = table(&cells);
+    // No values follow the table's heading.
     let values = std::iter::once(String::new()).chain(values);
     table
         .lines()

@@ -1,7 +1,9 @@
 //! `status`: reads the API objects of a cluster, and prints an overview.
 //!
-//! Only this file and `lag` make requests. `overview` turns what they have read into the verdict, with
-//! the warnings of `notices` and the answer of `survival`. `screen` renders that as text.
+//! `observe` gathers all input. `overview` turns that into the verdict, with the warnings of
+//! `notices`, and `survival` says whether the backups would outlive all machines. `screen` renders
+//! the text. *Leadership* here is that of the controllers' Lease, and a *vacancy* means that none
+//! holds it.
 
 mod kubeadm;
 mod lag;
@@ -108,7 +110,7 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         Vacancy::investigate(session, leadership),
     );
     let now = clock::now();
-    recorders::verify(&mut backups, &agents, leadership, now);
+    recorders::mark_doubtful_copies(&mut backups, &agents, leadership, now);
     let mut observed = Observed {
         cluster,
         members,
@@ -121,6 +123,8 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         no_default_backup,
         now,
     };
+    // A controller whose writes a webhook refuses cannot say so in a status. A dry run finds that
+    // out.
     if leadership == Leadership::Held && observed.overview().verdict != Verdict::Healthy {
         observed.refused_write =
             trial_write::refusal_of_own_objects(session, &observed.cluster, &observed.members)

@@ -46,6 +46,7 @@ impl Failure {
 /// The numbers of objects.
 #[derive(Default)]
 pub(super) struct Outcome {
+    /// The objects that are back: created, adopted, or found to be created by someone else.
     pub(super) created: usize,
     pub(super) failed: usize,
     /// The objects that exist now, but differ from the past.
@@ -71,19 +72,19 @@ pub(super) struct Creator<'a> {
     /// The objects that do not refer to their new owners yet.
     without_owners: Vec<&'a Object>,
     /// Repeats the flag `--from` in the commands that are printed.
-    from: &'a str,
+    from_flag: &'a str,
     outcome: Outcome,
 }
 
 impl<'a> Creator<'a> {
-    pub(super) fn new(client: &'a Client, plan: &'a [Step], from: &'a str) -> Self {
+    pub(super) fn new(client: &'a Client, plan: &'a [Step], from_flag: &'a str) -> Self {
         Self {
             client,
             steps: plan.iter().map(|step| (step.object.uid(), step)).collect(),
             owners: HashMap::new(),
             resources: None,
             without_owners: Vec::new(),
-            from,
+            from_flag,
             outcome: Outcome::default(),
         }
     }
@@ -109,7 +110,7 @@ impl<'a> Creator<'a> {
         self.prepare_claim(step).await?;
         let live = self.create_or_find(object, new, set_owners).await?;
         self.owners.insert(object.uid().into(), text(&live, "/metadata/uid").into());
-        if let Some(how) = difference(object, live, self.from) {
+        if let Some(how) = difference(object, live, self.from_flag) {
             say!("{object}: it differs: {how}");
             self.outcome.differing += 1;
         }
@@ -179,6 +180,7 @@ impl<'a> Creator<'a> {
             return merge(self.client, &object.path(), &new).await;
         }
         if exists {
+            // If the other object is terminating or gone, return the conflict, which is retried.
             let live = self.get_surviving(&object.path()).await?.map_or(result, Ok)?;
             self.outcome.created += 1;
             return Ok(live);
@@ -239,6 +241,7 @@ impl<'a> Creator<'a> {
         let path = object.path();
         if object.is(JOB) && object.has_finished() {
             let status = object.value.get("status");
+            // The Job was created suspended, so that it would not run before it has its status.
             let suspend = object.value.pointer("/spec/suspend");
             merge(self.client, &format!("{path}/status"), &json!({"status": status})).await?;
             merge(self.client, &path, &json!({"spec": {"suspend": suspend}})).await?;

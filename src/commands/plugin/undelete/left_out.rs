@@ -12,23 +12,27 @@ use kube::Client;
 use super::{CONCURRENT_READS, FEW};
 use crate::past::resources::{discover, get};
 
-/// The fields are those of [`etcd_operator_undo::Selection`].
+/// The deletions that [`etcd_operator_undo::Selection`] mentions and does not choose.
 #[derive(Default)]
 pub(super) struct LeftOut {
+    /// Deleted at about the same time as a named object.
     pub(super) related: Vec<Deletion>,
+    /// Deleted from a named namespace shortly before the namespace itself.
     pub(super) earlier: Vec<Deletion>,
+    /// Deleted with a named object, created again, and then deleted once more.
     pub(super) deleted_again: Vec<Deletion>,
 }
 
 impl LeftOut {
-    /// The number of objects that the accident has taken, or may have.
-    pub(super) fn of_the_accident(&self) -> usize {
+    /// The number of objects that the accident has taken, or may have. Unless it is 0, `undelete`
+    /// exits with 3. `earlier` does not count, because those deletions were a separate event.
+    pub(super) fn count_of_same_accident(&self) -> usize {
         self.related.len() + self.deleted_again.len()
     }
 
     /// Forgets the objects that exist again.
     pub(super) async fn still_missing(self, client: &Client) -> kube::Result<Self> {
-        if self.of_the_accident() == 0 && self.earlier.is_empty() {
+        if self.count_of_same_accident() == 0 && self.earlier.is_empty() {
             return Ok(self);
         }
         let served = discover(client).await?;
@@ -39,13 +43,13 @@ impl LeftOut {
         })
     }
 
-    /// Prints the objects with their commands. `from` is the user's `--from`, to repeat in those.
-    pub(super) fn tell(&self, from: &str) {
+    /// Prints the objects with their commands. `from_flag` is the user's `--from`, to repeat in those.
+    pub(super) fn print(&self, from_flag: &str) {
         for (burst, deletions) in group_by(&self.related, |deletion| deletion.burst) {
             let Some(burst) = burst else { continue };
             say!("Deleted at the same time, and left out: {}", names(&deletions));
             say!(
-                "  If none was deleted on purpose: kubectl etcd undelete --since {} --until {} -A{from}",
+                "  If none was deleted on purpose: kubectl etcd undelete --since {} --until {} -A{from_flag}",
                 burst.first,
                 burst.last
             );
@@ -57,12 +61,15 @@ impl LeftOut {
             say!("Deleted before its namespace, and left out: {}", names(&deletions));
             say!(
                 "  If that was a mistake too: kubectl etcd undelete --since {first} --until {last} -n \
-                 {namespace}{from}"
+                 {namespace}{from_flag}"
             );
         }
         for Deletion { key, .. } in &self.deleted_again {
             say!("Deleted again later, and left out: {key}");
-            say!("  If that was a mistake too: kubectl etcd undelete {}{from}", key.arguments());
+            say!(
+                "  If that was a mistake too: kubectl etcd undelete {}{from_flag}",
+                key.arguments()
+            );
         }
     }
 }

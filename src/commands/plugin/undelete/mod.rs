@@ -63,17 +63,18 @@ pub(crate) struct Undelete {
 impl Undelete {
     pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
         let client = session.client();
-        let from = self.source.repeated();
+        let from_flag = self.source.repeated();
         let explain = |error| session.explain("objects", error);
         let mut found = self.find(session).await?;
 
         let objects = std::mem::take(&mut found.objects);
-        let steps = plan::plan(&client, objects, &found.needed, &from).await.map_err(explain)?;
+        let steps =
+            plan::plan(&client, objects, &found.needed, &from_flag).await.map_err(explain)?;
         report::plan(&steps, &found.unavailable);
         // Name what is left out before asking. The user may prefer a command that includes it,
         // before a controller that comes back creates an empty claim or Secret in its place.
         found.left_out = found.left_out.still_missing(&client).await.map_err(explain)?;
-        found.left_out.tell(&from);
+        found.left_out.print(&from_flag);
 
         let outcome = self.carry_out(session, &steps).await?;
         Ok(report::result(&steps, &found, outcome))
@@ -82,7 +83,7 @@ impl Undelete {
     /// Lets the deletions end that are under way, and reads their objects. Fails if there are none.
     async fn find(&self, session: &Session) -> Result<Found, KubectlError> {
         let client = session.client();
-        let from = self.source.repeated();
+        let from_flag = self.source.repeated();
         let explain = |error| session.explain("objects", error);
         let served = discover(&client).await.map_err(explain)?;
         let time_span = if self.since.is_some() { TimeSpan::Given } else { TimeSpan::Omitted };
@@ -109,9 +110,9 @@ impl Undelete {
         let search = Search { query: &query, span, existing: &existing, is_from_files };
         let mut found = search.run(session, &place).await?;
 
-        report::deletions(search, &found, &from);
+        report::deletions(search, &found, &from_flag);
         if found.named.is_empty() {
-            return Err(failed(report::nothing_found(search, &found, &from)));
+            return Err(failed(report::nothing_found(search, &found, &from_flag)));
         }
         found.unavailable.extend(report::unmatched(span, &found));
         Ok(found)

@@ -45,31 +45,34 @@ pub(super) enum Action {
 }
 
 impl Action {
+    /// Whether the step writes to the cluster. `Adopt` creates its object too, if the garbage
+    /// collector has deleted it meanwhile.
     pub(super) fn creates(&self) -> bool {
         matches!(self, Self::Create | Self::Replace | Self::Adopt)
     }
 }
 
 /// Decides on an action for each object. `needed` are the namespaces and CRDs that only have to
-/// exist, whatever their content. `from` is the user's `--from`, to repeat in printed commands.
+/// exist, whatever their content. `from_flag` is the user's `--from`, to repeat in printed commands.
 pub(super) async fn plan(
     client: &Client,
     objects: Vec<Object>,
     needed: &[Deletion],
-    from: &str,
+    from_flag: &str,
 ) -> kube::Result<Vec<Step>> {
-    let actions = objects.iter().map(|object| action(client, object, &objects, from));
+    let actions = objects.iter().map(|object| action(client, object, &objects, from_flag));
     let actions: Vec<Action> =
         futures::stream::iter(actions).buffered(CONCURRENT_READS).try_collect().await?;
     let steps = objects.into_iter().zip(actions).map(|(object, action)| Step { object, action });
     let mut steps = Vec::from_iter(steps);
     keep_dependents_of_live_owners(&mut steps);
     give_up_in_terminating_namespaces(&mut steps);
+    // A namespace or a CRD that only has to exist, and does, is left out of the plan.
     steps.retain(|Step { object, action }| {
         let exists = matches!(action, Action::Keep | Action::Differs(_));
-        let is_object =
+        let is_this_object =
             |Deletion { key, .. }: &Deletion| object.resource.has(key) && object.name() == key.name;
-        !(exists && needed.iter().any(is_object))
+        !(exists && needed.iter().any(is_this_object))
     });
     Ok(steps)
 }
@@ -101,24 +104,27 @@ async fn action(
     client: &Client,
     object: &Object,
     all: &[Object],
-    from: &str,
+    from_flag: &str,
 ) -> kube::Result<Action> {
     let action = match get(client, &object.path()).await? {
-        Some(live) if !is_terminating(&live) => return Ok(action_on_existing(object, live, from)),
+        Some(live) if !is_terminating(&live) => {
+            return Ok(action_on_existing(object, live, from_flag));
+        }
         Some(live) if is_claim_held_by_pods(object, &live) => Action::Replace,
         Some(live) => return Ok(Action::Lost(obstacle(client, &live).await)),
-        None => match why_lost(object, from) {
+        None => match why_lost(object, from_flag) {
             Some(why) => return Ok(Action::Lost(why)),
             None => Action::Create,
         },
     };
-    Ok(why_volume_is_lost(client, object, all, from).await?.map_or(action, Action::Lost))
+    Ok(why_volume_is_lost(client, object, all, from_flag).await?.map_or(action, Action::Lost))
 }
 
-fn action_on_existing(object: &Object, live: Value, from: &str) -> Action {
+fn action_on_existing(object: &Object, live: Value, from_flag: &str) -> Action {
     let has_old_owner = owners(&live).any(|uid| owners(&object.value).any(|old| old == uid));
-    match difference(object, live, from) {
+    match difference(object, live, from_flag) {
         Some(how) => Action::Differs(how),
+        // `keep_dependents_of_live_owners` turns this into `Keep` unless an owner is created.
         None if has_old_owner => Action::Adopt,
         None => Action::Keep,
     }
@@ -131,13 +137,13 @@ fn is_claim_held_by_pods(object: &Object, live: &Value) -> bool {
 }
 
 /// Why an object that does not exist cannot be created as it was.
-fn why_lost(object: &Object, from: &str) -> Option<String> {
+fn why_lost(object: &Object, from_flag: &str) -> Option<String> {
     if depth(&object.value) > DEEPEST {
         return Some("it is nested too deeply; copy it with `kubectl etcd at`".into());
     }
     if is_volume_without_data(object) {
         return Some(format!(
-            "with the policy Delete, its data went with it. If not: kubectl etcd undelete pv/{}{from}",
+            "with the policy Delete, its data went with it. If not: kubectl etcd undelete pv/{}{from_flag}",
             object.name()
         ));
     }
@@ -155,7 +161,7 @@ async fn why_volume_is_lost(
     client: &Client,
     claim: &Object,
     all: &[Object],
-    from: &str,
+    from_flag: &str,
 ) -> kube::Result<Option<String>> {
     let Some((name, path)) = claim.volume() else { return Ok(None) };
     let comes_back =
@@ -166,13 +172,13 @@ async fn why_volume_is_lost(
         None if all.iter().any(comes_back) => None,
         None => Some(format!(
             "its volume {name} was deleted, and with the policy Delete so was the data; a new claim \
-             gets an empty volume. If the data was retained, first run: kubectl etcd undelete pv/{name}{from}"
+             gets an empty volume. If the data was retained, first run: kubectl etcd undelete pv/{name}{from_flag}"
         )),
     })
 }
 
 /// How a live object differs from the past, and what puts it back.
-pub(super) fn difference(object: &Object, live: Value, from: &str) -> Option<String> {
+pub(super) fn difference(object: &Object, live: Value, from_flag: &str) -> Option<String> {
     let live = object.with(live);
     let fields = diff::fields(&live.essence(), &object.essence());
     let place = Some(object.namespace()).filter(|namespace| !namespace.is_empty());
@@ -182,11 +188,11 @@ pub(super) fn difference(object: &Object, live: Value, from: &str) -> Option<Str
         Some((name, _)) if live.text("/spec/volumeName") != name => format!(
             "its volume was {name}. If that still exists: stop what creates the claim, set the \
              reclaim policy of both volumes to Retain, run `kubectl delete {object}{place}`, and then \
-             `kubectl etcd undelete {object}{place} --to {}{from}`",
+             `kubectl etcd undelete {object}{place} --to {}{from_flag}`",
             object.revision
         ),
         _ => format!(
-            "in {}; to overwrite it: kubectl etcd revert {object}{place} --to {}{from}",
+            "in {}; to overwrite it: kubectl etcd revert {object}{place} --to {}{from_flag}",
             diff::paths(&fields),
             object.revision
         ),

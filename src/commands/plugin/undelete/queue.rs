@@ -23,10 +23,10 @@ const NEEDS_ANOTHER: &str = "a claim or a volume that it needs is missing";
 /// Progress is printed after this number of objects.
 const PROGRESS_STEP: usize = 500;
 
-/// Creates the objects, and prints what goes wrong. `from` is the user's `--from`, to repeat in
+/// Creates the objects, and prints what goes wrong. `from_flag` is the user's `--from`, to repeat in
 /// printed commands.
-pub(super) async fn create_all(client: &Client, plan: &[Step], from: &str) -> Outcome {
-    let mut creator = Creator::new(client, plan, from);
+pub(super) async fn create_all(client: &Client, plan: &[Step], from_flag: &str) -> Outcome {
+    let mut creator = Creator::new(client, plan, from_flag);
     let mut queue = Queue::new(plan);
     let replaces_claim = plan.iter().any(|step| step.action == Action::Replace);
     while !queue.open.is_empty() && queue.follower.next_poll().await {

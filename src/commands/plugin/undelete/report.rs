@@ -11,14 +11,18 @@ use super::read::{Found, Search, Unavailable};
 use crate::past::{describe_churn, shown};
 use crate::verdict::Verdict;
 
-/// The error for a search that has found no deletion. `from` is the user's `--from`, to repeat in
+/// The error for a search that has found no deletion. `from_flag` is the user's `--from`, to repeat in
 /// printed commands.
-pub(super) fn nothing_found(search: Search<'_>, found: &Found, from: &str) -> String {
+pub(super) fn nothing_found(search: Search<'_>, found: &Found, from_flag: &str) -> String {
     let absence = absence(search.span, found);
     let next = "see `kubectl etcd history -A`, or give an older backup with --from";
     match &*search.query.patterns {
         [one] if search.existing.contains(one) => {
-            format!("{} exists, and {absence}; {}", name_of(one), advice_on_existing(one, from))
+            format!(
+                "{} exists, and {absence}; {}",
+                name_of(one),
+                advice_on_existing(one, from_flag)
+            )
         }
         [one @ Pattern { kind: Kind::Unknown(kind, _), .. }] => {
             format!("the cluster has no resource {kind:?}, and {} {absence}; {next}", name_of(one))
@@ -30,10 +34,10 @@ pub(super) fn nothing_found(search: Search<'_>, found: &Found, from: &str) -> St
 
 /// Advice for a named object that exists. If it is a namespace or a CRD, the user probably misses
 /// the objects in it.
-fn advice_on_existing(pattern: &Pattern, from: &str) -> String {
+fn advice_on_existing(pattern: &Pattern, from_flag: &str) -> String {
     let history = |place: &str| {
         format!(
-            "to see what was deleted, with the undo, run `kubectl etcd history --deleted {place}{from}`"
+            "to see what was deleted, with the undo, run `kubectl etcd history --deleted {place}{from_flag}`"
         )
     };
     match (&pattern.kind, &pattern.name) {
@@ -75,7 +79,7 @@ fn name_of(Pattern { kind, namespace, name }: &Pattern) -> String {
 }
 
 /// Says when the named objects were deleted, and which other deletions the user may have meant.
-pub(super) fn deletions(search: Search<'_>, found: &Found, from: &str) {
+pub(super) fn deletions(search: Search<'_>, found: &Found, from_flag: &str) {
     if matches!(search.span, Span::At(_)) {
         return;
     }
@@ -94,7 +98,7 @@ pub(super) fn deletions(search: Search<'_>, found: &Found, from: &str) {
     }
     for other in found.repeated.iter().rev().take(FEW) {
         errln!(
-            "{} was also deleted{}. For that one: kubectl etcd undelete {} --since {}{from}",
+            "{} was also deleted{}. For that one: kubectl etcd undelete {} --since {}{from_flag}",
             other.key,
             when(other),
             other.key.arguments(),
@@ -148,7 +152,7 @@ pub(super) fn result(steps: &[Step], found: &Found, outcome: Option<Outcome>) ->
     for (what, number) in [
         ("Not brought back", lost + found.unavailable.len() + outcome.failed),
         ("Different from the past", differing + outcome.differing),
-        ("Left out, and maybe of the same accident", found.left_out.of_the_accident()),
+        ("Left out, and maybe of the same accident", found.left_out.count_of_same_accident()),
     ] {
         if number > 0 {
             remarks += &format!(" {what}: {number}.");

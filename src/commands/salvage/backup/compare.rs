@@ -6,6 +6,9 @@
 //! - An entry of the log must write what the backup has for that revision.
 //! - The keyspaces must fit even if both are compacted. If the keyspace at revision 46 has a key
 //!   that was last written at 9, the keyspace at revision 26 must have that key from 9 too.
+//!
+//! A backup that differs, or has nothing to compare, is not joined with the member's files, so it
+//! cannot supply what they have lost. A false match would mix keys from before and after a restore.
 
 use std::collections::HashMap;
 

@@ -1,7 +1,8 @@
 //! Finds the puts of a member's log that a backup still has, without replaying the log.
 //!
-//! A log cannot be replayed on a compacted backup that has gone on without the member. If the member's
-//! database is damaged too, the values that were not overwritten are the only evidence:
+//! A member may have been down while the others wrote, compacted and took a backup. Its log cannot
+//! be replayed on that backup. If its database is damaged too, only the values that were not
+//! overwritten show that the two belong together:
 //!
 //! ```text
 //! log       40: a=1   41: b=1   42: c=1
@@ -9,13 +10,16 @@
 //! ```
 //!
 //! Entries 40 and 42 wrote revisions 11 and 13, so the log ends at 13 and the backup is ahead of it.
+//!
+//! The salvage then returns the backup's keys. Without such evidence it keeps the member's older
+//! data, and reports a partial result with the doubt that the backup may be newer.
 
 use std::io;
 
 use crate::log::{Log, Position};
 use crate::record::Record;
 
-/// A put that is in one entry of the log, and in one revision of the files.
+/// A put that is in exactly one entry of the log, and in one revision of the backup or database.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Put {
     revision: i64,
@@ -39,7 +43,8 @@ impl SharedPuts {
         let puts = || backup.iter().filter(|record| !record.is_deletion());
         let mut shared = Vec::from_iter(puts().filter_map(|record| Put::of(record, log)));
         shared.dedup();
-        let [.., _, last] = *shared.as_slice() else { return Ok(None) };
+        let [.., _second_last, last] = *shared.as_slice() else { return Ok(None) };
+        // Each put must fit the next one.
         if !shared.is_sorted_by(|earlier, later| earlier.can_precede(*later)) {
             return Ok(None);
         }

@@ -4,6 +4,9 @@
 //! (`consistent_index`). Undoing the alarm requests up to that entry gives the alarms at the start
 //! of the log. If the log disarms NOSPACE without having raised it, for example, the alarm is older
 //! than the log.
+//!
+//! The replay skips the blocked writes as etcd did. A mistake here adds a rejected write to the
+//! salvaged snapshot or drops an acknowledged one, and shifts the later revisions.
 
 use std::collections::BTreeSet;
 

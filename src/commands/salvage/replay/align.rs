@@ -4,6 +4,9 @@
 //! only entry 40 puts that, entry 41 comes next. A root page also names the last applied entry
 //! (`consistent_index`), but a stale root page may point to the tree of another commit. So that
 //! index is the last resort, and counts only if the entries before it fit.
+//!
+//! The replay starts at that entry, so a wrong one skips or repeats writes. Without an alignment,
+//! the writes that only the log has are not recovered, and the salvage is reported as partial.
 
 use std::io;
 
@@ -24,6 +27,9 @@ pub(super) struct Alignment {
     pub(super) backup_revision: Option<i64>,
 }
 
+/// How sure an alignment is. The replay raises it to `Confirmed` when an entry matches a record. If
+/// it is still `Guessed` at the end, the salvage is reported as partial and needs the user's
+/// consent, and the match does not count as evidence that a backup is of the same history.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Certainty {
     /// The record may be older than the log, and the entry a later write of the same value.
@@ -77,6 +83,7 @@ fn after_deletions(
     let revision = keys.revision;
     let ends_backup = evidence.backup.is_some_and(|backup| backup.highest.revision == revision);
     let has_next = evidence.records_at(revision + 1).next().is_some();
+    // The search needs exact keys, so it is also skipped after a hole (lost revisions).
     if has_next && !ends_backup || !keys.uncertain.holes.is_empty() || evidence.log.is_missing() {
         return Ok(None);
     }
@@ -100,6 +107,7 @@ fn before_first_write(
 ) -> io::Result<Option<Alignment>> {
     let Evidence { database, log, .. } = evidence;
     let is_at_end = keys.revision == database.highest.revision.max(database.pages.compacted);
+    // A log that started before `revision + 1` may have written to this database already.
     if !is_at_end || log.starts_before(keys.revision + 1) {
         return Ok(None);
     }
@@ -161,6 +169,7 @@ fn may_be_last_write_before(end: Position, record: &Record, log: &Log<'_>) -> io
 /// How certain it is that the keyspace at `revision` contains the entry at `position`.
 fn certainty(position: Position, revision: i64, evidence: &Evidence<'_>) -> Certainty {
     let log = &evidence.log;
+    // The entry exists, so only the right side can be `None`, which makes this false.
     let was_applied = log.index_at(position) <= applied_index_of_file_with(revision, evidence);
     if log.starts_before(revision) || was_applied {
         Certainty::Anchored

@@ -9,6 +9,9 @@
 //! ```
 //!
 //! Entry 42 certainly took a revision, so 43 would be revision 13 or later. That leaves 41.
+//!
+//! The replay continues after that entry. If neither this search nor another method of `align`
+//! finds it, the writes that only the log has are not recovered, and the salvage is partial.
 
 use std::io;
 

@@ -2,6 +2,9 @@
 //!
 //! A result without a doubt is complete: no revision is lost, no key is uncertain, and the log was
 //! followed to its undamaged end from an entry whose revision is certain.
+//!
+//! Any doubt makes the result *partial*. It then replaces a member's data only with the user's
+//! consent, such as `--accept-partial`.
 
 use std::collections::{BTreeSet, HashSet};
 use std::io;

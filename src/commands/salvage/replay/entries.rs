@@ -6,6 +6,9 @@
 //! entry (the *alignment*), or etcd has used the number 13 for two different writes. That happens
 //! when etcd starts on a damaged database that has lost its newest records: it counts on from an
 //! older revision, while stale pages may still hold the earlier writes.
+//!
+//! A conflict, a write that may have been denied, and an alignment that remains a guess are each
+//! reported as a doubt, which makes the salvage partial.
 
 use std::collections::HashSet;
 use std::io;

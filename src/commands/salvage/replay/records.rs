@@ -3,6 +3,9 @@
 //! After the last compaction every revision has records. So if the keyspace is at 12 and the next
 //! record is of 15, then 13 and 14 are lost: a *hole*. If that record is the second of its revision
 //! (15_1), the first is lost, and the hole includes 15.
+//!
+//! A hole makes the salvage partial. So does a *conflict*: a sign that etcd has used one revision
+//! for two different writes.
 
 use std::io;
 
@@ -10,7 +13,7 @@ use crate::copies;
 use crate::evidence::Evidence;
 use crate::keyspace::Keyspace;
 use crate::log::Log;
-use crate::record::{Record, Revisions, are_of_one_key};
+use crate::record::{Record, Revisions, have_same_key};
 use crate::tree::Forest;
 
 /// What one file has of one revision.
@@ -59,7 +62,7 @@ impl<'a> StoredRevision<'a> {
         note_hole_up_to(keys, if self.is_whole { self.revision - 1 } else { self.revision });
         for copies in self.records {
             let Some(record) = copies.get(copies::choose(copies, keys, log)?) else { continue };
-            if !are_of_one_key(copies) || !can_follow(keys, record)? {
+            if !have_same_key(copies) || !can_follow(keys, record)? {
                 keys.uncertain.conflict.get_or_insert(self.revision);
             }
             keys.apply(*record)?;

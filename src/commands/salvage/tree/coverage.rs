@@ -10,6 +10,9 @@
 //!
 //! The first leaf covers 4 to 12, so the second is stale: 6, 7 and 8 were compacted away. Unless a
 //! branch has the first and the third side by side, nothing covers 13 to 19. That is a *hole*.
+//!
+//! The salvage drops a record that was compacted away, because it could bring back a deleted key.
+//! It reports each hole, and calls the result partial.
 
 use super::link::Trees;
 use crate::record::{Name, Record, Revisions};

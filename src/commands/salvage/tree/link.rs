@@ -7,6 +7,10 @@
 //!
 //! For example, a branch says "page 8 starts at revision 40". If page 8 starts at 95, the child is
 //! lost. The branch still shows that a record of revision 40 existed.
+//!
+//! `coverage` and `proof` conclude from the links what is lost. A false link can hide a loss, so
+//! that a salvage with missing or deleted keys is called complete. A missed link can make it
+//! partial.
 
 use crate::record::Name;
 use crate::scan::{Pages, Pointer};

@@ -24,6 +24,9 @@
 //!
 //! The proof goes up the trees to find the unbroken nodes, adds what the root pages say, finds the
 //! bucket's first record, and then passes all this down to the leaves, where records are looked up.
+//!
+//! A key without proof is kept, but reported as possibly deleted or changed, which makes the
+//! salvage partial. A proven key is kept without a warning.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -89,11 +92,13 @@ impl<'a> Proof<'a> {
             || self.kept_by_compaction.contains(&leaf)
     }
 
-    /// Whether a record before `start`, which no later one replaces, may still be in the bucket.
+    /// Whether a key's last record may still be in the bucket although it precedes `start`. The
+    /// caller then distrusts `start`, and drops no key because of it.
     pub(crate) fn contradicts_start(&self, record: &Record) -> bool {
         self.trees.leaf_at(record.offset).is_some_and(|leaf| self.may_precede_start.contains(&leaf))
     }
 
+    /// Whether all records under a node are readable, wherever the compaction lies.
     fn is_whole(&self, id: NodeId) -> bool {
         self.trees.get(id).is_some_and(|node| node.is_whole)
     }

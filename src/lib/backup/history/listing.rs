@@ -1,4 +1,8 @@
 //! Lists a store in bounded memory. A bucket that refuses deletions may hold millions of objects.
+//!
+//! The result is a [`Catalog`] of snapshots and *segments* (files of revisions). Restores and
+//! pruning see only what it has. A segment's name starts with its *tag*: a *family*, which
+//! identifies the backup, and the number of a *history*, which rises when etcd is restored by hand.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,9 @@
 //! On a disk, the segments of a minute are merged once that minute has passed, and again once the
 //! hour has passed. In a bucket they are merged only by the hour. The merged segment is stored,
 //! read back and verified before its parts are removed, so an interruption loses nothing.
+//!
+//! A *segment* is a file of consecutive revisions. Only those with one *tag* are merged, which
+//! means that they are of one backup, and that no restore lies between them.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,7 +18,7 @@ use super::catalog::Catalog;
 use super::joints::Joints;
 use super::recorder::Recorder;
 use super::segment::{self, Encoder, Reader, Segment};
-use super::state::Copy;
+use super::state::StoredCopy;
 use super::timeline::timed_runs;
 use crate::encryption::{Identities, note_of};
 use crate::error::{Error, FailureReason, from_io};
@@ -84,13 +87,13 @@ impl Recorder<'_> {
             false => Rule { periods: &[HOUR], largest_part: SMALL_BYTES * days, largest_sum },
         };
         let all = self.state.with_copy(|copy| {
-            let Copy { catalog, damaged, .. } = &*copy;
+            let StoredCopy { catalog, damaged, .. } = &*copy;
             let readable = catalog
                 .segments_of(tag)
                 .filter(|segment| copy.can_read(segment) && !damaged.contains(segment));
             let mut all = merges(catalog, tag, readable, &rule, (self.clock)());
-            // A merge whose result was damaged is not tried again. So its mark stays for as long as
-            // the merge is planned, although the result was removed.
+            // A damaged result is removed from the store. It stays in `damaged` for as long as its
+            // merge is planned, so that the merge is not tried again.
             let is_planned = |segment: &Segment| all.iter().any(|merge| merge.merged == *segment);
             copy.damaged.retain(|segment| {
                 copy.catalog.segments.contains_key(segment) || is_planned(segment)
@@ -134,6 +137,7 @@ impl Recorder<'_> {
             self.remove(std::slice::from_ref(merged), None).await;
         }
         verified?;
+        // A result that an earlier attempt has stored is listed among its own parts, and must stay.
         parts.retain(|part| part != merged);
         self.remove(&parts, None).await;
         Ok(())
@@ -142,6 +146,8 @@ impl Recorder<'_> {
     /// The content of a merged segment, as it is stored. Damaged parts are noted, and fail it.
     async fn content_of(&self, merged: &Segment, parts: &[Segment]) -> Result<Vec<u8>, Error> {
         let mut stored = Vec::new();
+        // The last part's note is kept: the unencrypted digests of its last revisions, which a
+        // restarted recorder compares with etcd.
         let mut note = Vec::new();
         for part in parts {
             let bytes = self.store.get(&part.name()).await?;

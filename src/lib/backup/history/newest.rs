@@ -2,6 +2,14 @@
 //! was restored by hand, the store has several *histories* (see `tag`), and the newest one counts.
 //!
 //! Only the manifests and the names of the last segments are read, because a bucket may be huge.
+//!
+//! A recorder resumes at that end. A snapshot is labelled with that history's number, or with the
+//! next if etcd's revision has gone back. Restores prefer the highest number, so a wrong label can
+//! make them return abandoned data.
+//!
+//! A *lineage* is a cluster's life between two restores or recoveries by the operator. A *family*
+//! identifies one EtcdBackup with its encryption keys in a lineage. A *tag* is a family and a
+//! history's number, and starts the name of each *segment*, which is a file of revisions.
 
 use std::collections::BTreeSet;
 
@@ -26,17 +34,18 @@ pub(crate) struct NewestHistory {
 }
 
 impl NewestHistory {
-    /// `least` is the number of a history that the caller knows to have begun.
+    /// `known_history` is the number of a history that the caller knows to have begun.
     pub(crate) async fn find(
         store: &Store,
         request: &Request,
         cluster_id: ClusterId,
-        least: u32,
+        known_history: u32,
     ) -> Result<Self, Error> {
         let cluster = request.cluster_lineage(cluster_id);
         let mut catalog = Catalog::of_snapshots(store).await?;
         catalog.retain_snapshots(|manifest| manifest.cluster_lineage() == cluster);
-        let mut number = catalog.manifests().map(|manifest| manifest.history).fold(least, u32::max);
+        let mut number =
+            catalog.manifests().map(|manifest| manifest.history).fold(known_history, u32::max);
 
         let mut families = BTreeSet::from_iter(catalog.manifests().map(family_of));
         families.insert(family(&request.backup, &cluster, &request.recipients));
@@ -56,7 +65,8 @@ impl NewestHistory {
         Ok(Self { number, revision, last_segments, snapshots: catalog.backups })
     }
 
-    /// Whether the lineage has a continuous backup here. Other backups need no histories.
+    /// Whether a continuous backup has written to this lineage in this store. If not, a new
+    /// snapshot is labelled with history 0, without a check whether etcd's revision has gone back.
     pub(crate) fn is_recorded(&self) -> bool {
         self.number > 0 || !self.last_segments.is_empty()
     }
@@ -87,8 +97,9 @@ async fn last_segment(
     let rank = |segment: &Segment| (history_in(&segment.tag), segment.last, -segment.after);
     let mut last = None;
     for after in shortcut.into_iter().chain([0]) {
-        let keep_last = |segment| last = last.take().into_iter().chain([segment]).max_by_key(rank);
-        visit_from(store, tag, &offset(tag, after), keep_last).await?;
+        let keep_highest =
+            |segment| last = last.take().into_iter().chain([segment]).max_by_key(rank);
+        visit_from(store, tag, &offset(tag, after), keep_highest).await?;
         if last.is_some() {
             break;
         }

@@ -1,4 +1,7 @@
 //! What one store of a continuous backup (a *copy*) can restore, as the API shows it.
+//!
+//! `kubectl etcd backups` prints these *windows*, the spans in which every moment can be restored.
+//! A report is itself a write to etcd, so it is renewed only for news or as a heartbeat.
 
 use etcd_operator_api::backup::{Recording, RestorableWindow};
 use etcd_operator_types::Timestamp;

@@ -55,7 +55,7 @@ pub(super) enum Role {
 
 /// The objects of a copy.
 #[derive(Default)]
-pub(super) struct Copy {
+pub(super) struct StoredCopy {
     /// The last listing, with what the recorder has added and removed since.
     pub(super) catalog: Catalog,
     /// The recent encrypted segments that this recorder has written. It cannot read others.
@@ -64,7 +64,7 @@ pub(super) struct Copy {
     pub(super) damaged: BTreeSet<Segment>,
 }
 
-impl Copy {
+impl StoredCopy {
     /// Looks at the catalog without the damaged segments.
     pub(super) fn intact<T>(&mut self, look: impl FnOnce(&Catalog) -> T) -> T {
         let segments = &mut self.catalog.segments;
@@ -83,7 +83,7 @@ impl Copy {
 
 #[derive(Default)]
 struct Known {
-    copy: Copy,
+    copy: StoredCopy,
     is_listed: bool,
     /// The segments that were stored during the listing that is in progress.
     stored_meanwhile: Option<Vec<(Segment, u64)>>,
@@ -142,7 +142,7 @@ impl State {
         self.known().is_listed
     }
 
-    pub(super) fn with_copy<T>(&self, work: impl FnOnce(&mut Copy) -> T) -> T {
+    pub(super) fn with_copy<T>(&self, work: impl FnOnce(&mut StoredCopy) -> T) -> T {
         work(&mut self.known().copy)
     }
 

@@ -3,6 +3,9 @@
 //!
 //! A segment's header has the tail that precedes the segment, for readers. An encrypted segment also
 //! has the outline of its own end in the clear, for a restarted recorder, which cannot decrypt it.
+//!
+//! If two tails differ, a recorder begins a new history, which needs a new snapshot, and a restore
+//! refuses to join the two files. A difference that is missed mixes the writes of two histories.
 
 use bytes::Bytes;
 use etcd_operator_etcd::client::Event;

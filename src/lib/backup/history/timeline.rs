@@ -12,6 +12,9 @@
 //! revisions 21-30   10:00:05 to 10:00:10   first timed run
 //! revisions 31-40   09:00:10 to 09:00:15   second: the clock was set back
 //! ```
+//!
+//! The timed runs give the spans of time that a user can restore, and the ages by which old data is
+//! pruned. Segments are merged only within one.
 
 use std::time::Duration;
 

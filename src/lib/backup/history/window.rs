@@ -1,4 +1,7 @@
 //! The windows of a continuous backup, and the search for a moment among them.
+//!
+//! A *moment* is the revision or time that a user asks for. One that lies in no window is refused,
+//! with an error that names the nearest windows.
 
 use etcd_operator_api::backup::Recording;
 use etcd_operator_types::Timestamp;

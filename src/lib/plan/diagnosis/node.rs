@@ -14,7 +14,8 @@ use super::{Certificate, Facts, Finding, ManifestCopy, Problem, Signer};
 /// the same limit.
 const EXPIRY_WARNING: Duration = Duration::from_secs(60 * DAY);
 const DAY: u64 = 24 * 3600;
-/// etcd allocates its log in segments of 64 MB, one ahead, and exits if it cannot.
+/// The free bytes that `disks` and `repair` require on the data's file system. etcd allocates its
+/// log in segments of 64 MB, one ahead, and exits if it cannot.
 pub(super) const LOG_RESERVE: u64 = 128 << 20;
 
 pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
@@ -52,10 +53,11 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
             .iter()
             .filter(|certificate| expires_soon(certificate.expires, facts.now)),
     );
-    let kind =
+    let validity_and_renewal =
         |certificate: &Certificate| (certificate.expires > facts.now, renewal(certificate.signer));
-    due.sort_by_key(|certificate| (kind(certificate), certificate.expires));
-    let groups = due.chunk_by(|first, second| kind(first) == kind(second));
+    due.sort_by_key(|certificate| (validity_and_renewal(certificate), certificate.expires));
+    let groups =
+        due.chunk_by(|first, second| validity_and_renewal(first) == validity_and_renewal(second));
     groups.filter_map(|group| expiry_of_group(group, facts.now)).collect()
 }
 
@@ -63,6 +65,7 @@ fn certificates(facts: &Facts) -> Vec<Finding> {
 fn expiry_of_group(group: &[&Certificate], now: Timestamp) -> Option<Finding> {
     let (first, others) = group.split_first()?;
     let date = first.expires.to_string().chars().take(10).collect::<String>();
+    // `since` gives zero for an expiry in the past.
     let (severity, when) = match first.expires.since(now).as_secs() {
         0 => (Critical, format!("expired on {date}")),
         left => (Warning, format!("expires on {date}, in {} days", left / DAY)),
@@ -75,8 +78,7 @@ fn expiry_of_group(group: &[&Certificate], now: Timestamp) -> Option<Finding> {
     Some(Finding::new(Problem::CertificateExpires, severity, evidence, renewal(first.signer)))
 }
 
-/// How to renew a certificate. kubeadm's expire together, so renewing only one would leave the others
-/// to expire.
+/// How to renew a certificate. kubeadm's certificates expire together, so the advice renews all.
 #[must_use]
 pub fn renewal(signer: Signer) -> String {
     match signer {

@@ -3,6 +3,9 @@
 //! only in numbers, hashes and generated suffixes.
 //!
 //! Only keys are used, so it works for objects that are encrypted at rest too.
+//!
+//! Deletions that are usual in their family count as routine: `history` hides them, and `undelete`
+//! skips them. So too wide a family can hide an accident, and too narrow a one lists routine work.
 
 use std::collections::HashSet;
 

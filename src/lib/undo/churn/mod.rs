@@ -6,6 +6,9 @@
 //! `edits` the creations and updates that belong to churn.
 //!
 //! Without evidence a change is not churn, because hiding an accident is worse than listing routine.
+//!
+//! `history` hides a deletion that is churn, and `undelete` skips it unless the user names the
+//! object or its deletion follows from an accident.
 
 mod edits;
 mod family;
@@ -62,7 +65,7 @@ fn families<'a>(
     for ((index, deletion), causes) in all.iter().enumerate().zip(causes(all)) {
         // Helm's objects, the objects that Kubernetes recreates, and transient ones such as Events
         // join no family. They have rules of their own, which need no statistics.
-        let is_of_helm = deletion.record_of().or(deletion.installed_by()).is_some();
+        let is_of_helm = deletion.stored_helm_release().or(deletion.installed_by()).is_some();
         if !is_of_helm && !deletion.is_derived() && !deletion.key.is_transient() {
             let family = families.entry(FamilyName::of(&deletion.key)).or_default();
             family.deletions.push((index, deletion));

@@ -5,6 +5,9 @@
 //! A pod cannot own an object that has no namespace, so nothing in such a record's metadata names
 //! its pod. It lives as long as the pod does, and an accident that ends many pods takes as many
 //! records. What gives it away is that one is deleted whenever a pod ends.
+//!
+//! Such deletions count as routine, so `history` hides them, and `undelete` does not bring back the
+//! records of pods that are gone.
 
 use std::collections::HashSet;
 use std::time::Duration;

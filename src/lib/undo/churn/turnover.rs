@@ -8,6 +8,9 @@
 //! For example, a CI system has created and deleted `run-1` to `run-20`, each living for 30
 //! seconds. Those deletions are churn. The deletion of `run-0`, which had existed for a day, is
 //! not.
+//!
+//! `history` hides a deletion that is churn, and `undelete` skips it unless the user names the
+//! object or its deletion follows from an accident.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -50,18 +53,19 @@ impl<'a> Turnover<'a> {
     pub(super) fn of(family: &'a Family<'a>) -> Self {
         let mut turnover = Self { family, rounds: Vec::new(), unreplaced: HashSet::new() };
         let mut members = 0_usize;
-        let mut is_empty_between_rounds = false;
+        let mut was_ever_empty_between_rounds = false;
         let mut by_name = HashMap::<&Key, Vec<&Deletion>>::new();
         // The deletions since the last creation or pause.
         let mut recent = Vec::<Indexed<'_>>::new();
         for step in steps(family) {
             match step {
                 Step::Creation(key) => {
+                    // A creation after a deletion ends a round, unless it only repairs a deletion.
                     if let Some((_, last)) = recent.last()
                         && by_name.get(key).is_none_or(|earlier| is_reused_name(earlier))
                     {
                         turnover.rounds.push(last);
-                        is_empty_between_rounds |= members == 0;
+                        was_ever_empty_between_rounds |= members == 0;
                     }
                     recent.clear();
                     members += 1;
@@ -73,13 +77,16 @@ impl<'a> Turnover<'a> {
                     recent.push((index, deletion));
                     by_name.entry(&deletion.key).or_default().push(deletion);
                     members = members.saturating_sub(1);
+                    // `consequences` went with an owner, a namespace or a CRD, and not by a client.
                     if members == 0 && !family.consequences.contains(&index) {
                         turnover.unreplaced.extend(recent.iter().map(|(index, _)| index));
                     }
                 }
             }
         }
-        if is_empty_between_rounds {
+        // Being empty has turned out to be normal for this family, and so is no sign of an
+        // accident.
+        if was_ever_empty_between_rounds {
             turnover.unreplaced.clear();
         }
         turnover
@@ -112,6 +119,7 @@ impl<'a> Turnover<'a> {
     }
 
     fn at_the_usual_age(&self) -> Vec<usize> {
+        // `LONGEST_PAUSE` adds a few seconds of slack, because the usual lifetime may be zero.
         let longest = self.usual_lifetime() * LIFETIME_FACTOR + LONGEST_PAUSE;
         let usual = median(self.rounds.iter().map(|deletion| self.deletions_around(deletion)));
         // An object that lived for at most a minute never counts as part of a surge. Such objects

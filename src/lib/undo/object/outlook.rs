@@ -1,4 +1,7 @@
 //! What becomes of an object of each kind: whether it returns by itself, and how it will differ.
+//!
+//! `undelete` leaves out an object that returns by itself, unless the user names it. It prints the
+//! note on how an object will differ, and reports one that must not be created as *lost*.
 
 use super::{CLAIM, JOB, Object};
 use crate::json::{items, text};
@@ -16,8 +19,8 @@ impl Object {
                     || !self.text("/metadata/annotations/kubernetes.io~1config.mirror").is_empty()
             }
             "endpointslice.discovery.k8s.io" | "resourceclaim.resource.k8s.io" => has_controller,
-            // A finished Job must be brought back unless a CronJob owns it. Any other owner would
-            // take the missing Job for one that has yet to run.
+            // A controller recreates an unfinished Job, and a CronJob does not miss a finished one.
+            // Any other owner would run a finished Job again, so that Job must be brought back.
             JOB => {
                 has_controller
                     && (!self.has_finished()
@@ -86,6 +89,6 @@ impl Object {
         if self.is("pod") && self.has_finished() {
             return Some("it had finished, and would run again".into());
         }
-        self.why_snapshot_is_lost()
+        self.why_volume_snapshot_is_lost()
     }
 }

@@ -32,7 +32,7 @@ impl Object {
 
     /// Why a snapshot of volumes, or its content, cannot come back. If its source is a volume, the
     /// storage would take a new snapshot. A content that was bound is never bound to another object.
-    pub(super) fn why_snapshot_is_lost(&self) -> Option<String> {
+    pub(super) fn why_volume_snapshot_is_lost(&self) -> Option<String> {
         let kind = &self.resource.kind;
         if !SNAPSHOT_GROUPS.contains(&self.resource.group.as_str()) || kind.ends_with("Class") {
             return None;

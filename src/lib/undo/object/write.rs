@@ -1,5 +1,8 @@
 //! Builds what is written to the live cluster, by separating what an object's author has decided
 //! from what the API server and the controllers assign.
+//!
+//! `undelete` sends [`Object::to_create`], and `revert` sends [`Object::to_replace`]. Both show the
+//! user where the [`Object::essence`] of the live object differs from the past.
 
 use serde_json::{Map, Value, json};
 

@@ -21,7 +21,7 @@ use crate::manifest::Name;
 use crate::space::{SpaceCheck, SpaceError};
 use crate::store::Backup;
 
-/// The number of snapshots in a window, unless much is written.
+/// The number of snapshots per window (the time that must stay restorable), unless much is written.
 pub const SNAPSHOTS: u32 = 4;
 /// Until a snapshot shows better, compression is expected to divide the size by this.
 const COMPRESSION: u64 = 4;
@@ -42,8 +42,8 @@ pub(super) struct Snapshots {
     /// The snapshots after which etcd may have been restored by hand.
     distrusted: BTreeSet<Name>,
     /// The bytes of further changes after which a snapshot is due.
-    changes_left: u64,
-    /// The current size of etcd's database.
+    bytes_until_due: u64,
+    /// The current size of etcd's database, in bytes.
     database: u64,
     /// The size at which the last attempt ran out of room.
     exceeded: Option<Sample>,
@@ -89,13 +89,13 @@ impl Sample {
 
 impl Snapshots {
     /// The sizes that the budget needs to know.
-    pub(super) fn usage(&self, own: &Catalog) -> Usage {
-        let newest = own.backups.last().map(|backup| Sample {
+    pub(super) fn usage(&self, catalog: &Catalog) -> Usage {
+        let newest = catalog.backups.last().map(|backup| Sample {
             snapshot: backup.manifest.bytes,
             database: backup.manifest.db_bytes,
         });
         Usage {
-            stored: own.bytes(),
+            stored: catalog.bytes(),
             writing: self.written,
             snapshot: self.expected_size(newest),
             newest: newest.map_or(0, |sample| sample.snapshot),
@@ -117,8 +117,8 @@ impl Snapshots {
     }
 
     /// Notes the snapshots that a listing has shown.
-    pub(super) fn listed(&mut self, own: &Catalog, coverage: Coverage) {
-        let names = BTreeSet::from_iter(own.backups.iter().map(|backup| backup.name.clone()));
+    pub(super) fn listed(&mut self, catalog: &Catalog, coverage: Coverage) {
+        let names = BTreeSet::from_iter(catalog.backups.iter().map(|backup| backup.name.clone()));
         let has_new = self.listed.as_ref().is_some_and(|last| !names.is_subset(last));
         if has_new {
             self.appeared = Some(Instant::now());
@@ -133,35 +133,43 @@ impl Snapshots {
 
     /// Returns whether these bytes have made a snapshot due.
     pub(super) fn count_changes(&mut self, bytes: u64) -> bool {
-        let before = self.changes_left;
-        self.changes_left = before.saturating_sub(bytes);
-        before > 0 && self.changes_left == 0
+        let before = self.bytes_until_due;
+        self.bytes_until_due = before.saturating_sub(bytes);
+        before > 0 && self.bytes_until_due == 0
     }
 
-    /// Updates `lacks_base` and `changes_left` from the catalog. Returns whether a snapshot is due.
-    fn review(&mut self, own: &Catalog, tag: &str, spacing: Spacing, now: Timestamp) -> bool {
+    /// Updates `lacks_base` and `bytes_until_due` from the catalog. Returns whether a snapshot is due.
+    fn update_due(
+        &mut self,
+        catalog: &Catalog,
+        tag: &str,
+        spacing: Spacing,
+        now: Timestamp,
+    ) -> bool {
         // A run is a series of segments with no revision missing, and `whole.after` is the revision
         // just before its first. A snapshot from before that revision is no base, because a gap
         // separates it from the run.
-        let last_run = runs(own.segments_of(tag)).pop();
+        let last_run = runs(catalog.segments_of(tag)).pop();
         let start = last_run.as_ref().map_or(0, |run| run.whole.after);
-        let bases =
-            Vec::from_iter(own.backups_of(tag).filter(|backup| backup.manifest.revision >= start));
+        let bases = Vec::from_iter(
+            catalog.backups_of(tag).filter(|backup| backup.manifest.revision >= start),
+        );
         // No snapshot is asked for before the first segment is stored. The watch might start after
         // that snapshot's revision, which would leave a gap between the two.
         self.lacks_base = last_run.is_some() && bases.is_empty();
-        let Some(newest) = bases.iter().map(|base| base.manifest.revision).max() else {
+        let Some(newest_revision) = bases.iter().map(|base| base.manifest.revision).max() else {
             return self.lacks_base;
         };
 
         let segments = last_run.into_iter().flat_map(|run| run.parts);
-        let since_newest = segments.filter(|segment| segment.last > newest);
-        let changed: u64 = since_newest.filter_map(|segment| own.segments.get(segment)).sum();
-        self.changes_left = spacing.changed_bytes.saturating_sub(changed);
+        let since_newest = segments.filter(|segment| segment.last > newest_revision);
+        let changed: u64 = since_newest.filter_map(|segment| catalog.segments.get(segment)).sum();
+        self.bytes_until_due = spacing.changed_bytes.saturating_sub(changed);
 
-        let has_changed_much = changed > 0 && self.changes_left == 0;
+        let has_changed_much = changed > 0 && self.bytes_until_due == 0;
         let has_trusted = bases.iter().any(|base| !self.distrusted.contains(&base.name));
-        let mut newest_bases = bases.iter().filter(|base| base.manifest.revision == newest);
+        let mut newest_bases =
+            bases.iter().filter(|base| base.manifest.revision == newest_revision);
         let has_recent = newest_bases.any(|base| self.is_recent(base, spacing.time, now));
         has_changed_much || !has_trusted || !has_recent
     }
@@ -233,12 +241,12 @@ impl State {
             let spacing =
                 Spacing { time: window / SNAPSHOTS, changed_bytes: room.changes_per_snapshot() };
             // `intact` leaves the damaged segments out of the catalog, so they count as gaps.
-            known.copy.intact(|own| {
-                let is_due = known.snapshots.review(own, tag, spacing, now);
+            known.copy.intact(|catalog| {
+                let is_due = known.snapshots.update_due(catalog, tag, spacing, now);
                 known.snapshots.is_needed = is_due && room.fits_snapshot();
                 // A new snapshot may be ahead of the stored segments. `of_growing` does not report
                 // that as a gap, because the next segment will close it.
-                known.summary = Some(Summary::of_growing(own));
+                known.summary = Some(Summary::of_growing(catalog));
             });
         }
         Ok(())
