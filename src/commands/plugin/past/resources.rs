@@ -8,7 +8,8 @@ use kube::core::discovery::v2::{APIGroupDiscovery, APIGroupDiscoveryList, APIVer
 use serde_json::Value;
 
 const JSON: &str = "application/json";
-const MANAGER: &str = "fieldManager=kubectl-etcd-undelete";
+/// The field manager of [`create`] and [`merge`].
+pub(crate) const MANAGER: &str = "kubectl-etcd-undelete";
 
 /// All resources, in the order in which kubectl resolves a name.
 pub(crate) async fn discover(client: &Client) -> kube::Result<Vec<Resource>> {
@@ -129,14 +130,14 @@ pub(crate) async fn get(client: &Client, path: &str) -> kube::Result<Option<Valu
 pub(crate) async fn create(client: &Client, path: &str, object: &Value) -> kube::Result<Value> {
     send(
         client,
-        http::Request::post(format!("{path}?{MANAGER}")).header("content-type", JSON),
+        http::Request::post(format!("{path}?fieldManager={MANAGER}")).header("content-type", JSON),
         Some(object),
     )
     .await
 }
 
 pub(crate) async fn merge(client: &Client, path: &str, patch: &Value) -> kube::Result<Value> {
-    let request = http::Request::patch(format!("{path}?{MANAGER}"))
+    let request = http::Request::patch(format!("{path}?fieldManager={MANAGER}"))
         .header("content-type", "application/merge-patch+json");
     send(client, request, Some(patch)).await
 }

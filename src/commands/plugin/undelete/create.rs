@@ -4,18 +4,20 @@
 //! references of its dependents, and the `claimRef` of a claim's volume. The result is compared with
 //! the past, because admission or a controller may have changed it.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use etcd_operator_command::output::say;
 use etcd_operator_undo::json::{items, remove, set, text};
-use etcd_operator_undo::object::{JOB, is_deleted_with_claim, is_terminating};
+use etcd_operator_undo::object::{JOB, is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Object, Resource};
 use http::StatusCode;
 use kube::Client;
 use serde_json::{Value, json};
 
 use super::plan::{Action, Step, difference};
-use crate::past::resources::{create, describe, discover, get, has_code, merge, unless_changed};
+use crate::past::resources::{
+    MANAGER, create, describe, discover, get, has_code, merge, unless_changed,
+};
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
@@ -71,6 +73,8 @@ pub(super) struct Creator<'a> {
     resources: Option<Vec<Resource>>,
     /// The objects that do not refer to their new owners yet.
     without_owners: Vec<&'a Object>,
+    /// The former UIDs of the objects whose creation has failed, but may have taken effect.
+    uncertain: HashSet<&'a str>,
     /// Repeats the flag `--from` in the commands that are printed.
     from_flag: &'a str,
     outcome: Outcome,
@@ -84,6 +88,7 @@ impl<'a> Creator<'a> {
             owners: HashMap::new(),
             resources: None,
             without_owners: Vec::new(),
+            uncertain: HashSet::new(),
             from_flag,
             outcome: Outcome::default(),
         }
@@ -96,6 +101,15 @@ impl<'a> Creator<'a> {
         set_owners: SetOwners,
     ) -> Result<(), Failure> {
         let object = &step.object;
+        // This comes first, because the volume of a claim that was created may be bound already.
+        if self.uncertain.contains(object.uid())
+            && let Some(live) = self.get_surviving(&object.path()).await?
+            && self.is_own(object, &live)
+        {
+            self.complete_found(object, &live).await;
+            self.record(object, live);
+            return Ok(());
+        }
         if step.action == Action::Adopt && self.get_surviving(&object.path()).await?.is_some() {
             self.without_owners.push(object);
             self.outcome.created += 1;
@@ -109,12 +123,17 @@ impl<'a> Creator<'a> {
         set(&mut new, "/metadata", "ownerReferences", references);
         self.prepare_claim(step).await?;
         let live = self.create_or_find(object, new, set_owners).await?;
+        self.record(object, live);
+        Ok(())
+    }
+
+    /// Remembers the new UID for the object's dependents, and reports a difference from the past.
+    fn record(&mut self, object: &Object, live: Value) {
         self.owners.insert(object.uid().into(), text(&live, "/metadata/uid").into());
         if let Some(how) = difference(object, live, self.from_flag) {
             say!("{object}: it differs: {how}");
             self.outcome.differing += 1;
         }
-        Ok(())
     }
 
     /// The last step: sets the owner references that were left for later.
@@ -172,6 +191,16 @@ impl<'a> Creator<'a> {
         set_owners: SetOwners,
     ) -> kube::Result<Value> {
         let result = self.create(object, &mut new).await;
+        if result.as_ref().is_err_and(may_have_taken_effect) {
+            self.uncertain.insert(object.uid());
+            // Look at once, because no round follows one in which nothing has come back.
+            if let Ok(Some(live)) = self.get_surviving(&object.path()).await
+                && self.is_own(object, &live)
+            {
+                self.complete_found(object, &live).await;
+                return Ok(live);
+            }
+        }
         let exists = has_code(&result, StatusCode::CONFLICT);
         if exists && object.is("serviceaccount") && object.name() == "default" {
             // Kubernetes gives each new namespace an empty ServiceAccount `default`. Patch the old
@@ -182,20 +211,48 @@ impl<'a> Creator<'a> {
         if exists {
             // If the other object is terminating or gone, return the conflict, which is retried.
             let live = self.get_surviving(&object.path()).await?.map_or(result, Ok)?;
-            self.outcome.created += 1;
+            if self.is_own(object, &live) {
+                self.complete_found(object, &live).await;
+            } else {
+                self.outcome.created += 1;
+            }
             return Ok(live);
         }
         let created = result?;
+        self.complete(object, &created, set_owners).await;
+        Ok(created)
+    }
+
+    /// Whether a request of this run has created the live object, although it seemed to fail. The
+    /// API server names the creator in `managedFields`. An entry that the past has too proves
+    /// nothing, because another tool may have restored it.
+    fn is_own(&self, object: &Object, live: &Value) -> bool {
+        let past = items(&object.value, "/metadata/managedFields");
+        self.uncertain.contains(object.uid())
+            && items(live, "/metadata/managedFields")
+                .iter()
+                .any(|entry| text(entry, "/manager") == MANAGER && !past.contains(entry))
+    }
+
+    /// Completes a creation whose response was lost. The live object tells whether it needs owners,
+    /// because they may have come back since that attempt.
+    async fn complete_found(&mut self, object: &'a Object, live: &Value) {
+        let lacks_owners = owners(live).next().is_none() && owners(&object.value).next().is_some();
+        let set_owners = if lacks_owners { SetOwners::Later } else { SetOwners::Now };
+        self.complete(object, live, set_owners).await;
+    }
+
+    /// The steps that follow a creation by this run.
+    async fn complete(&mut self, object: &'a Object, created: &Value, set_owners: SetOwners) {
         self.outcome.created += 1;
         if set_owners == SetOwners::Later {
             self.without_owners.push(object);
         }
-        if let Err(error) = self.finish(object, &created).await {
+        if let Err(error) = self.finish(object, created).await {
             let why = describe(&error);
             say!("{object}: created, but not with its earlier status and field managers: {why}");
             self.outcome.differing += 1;
         }
-        Ok(created)
     }
 
     /// Removes the finalizer of a terminating claim that only its pods still hold. The pods keep
@@ -309,5 +366,91 @@ impl<'a> Creator<'a> {
         let uid = live.map(|owner| text(&owner, "/metadata/uid").to_owned());
         self.owners.extend(uid.clone().map(|uid| (past.to_owned(), uid)));
         Ok(uid)
+    }
+}
+
+/// Only a client error (4xx) proves that the API server has stored nothing.
+fn may_have_taken_effect(error: &kube::Error) -> bool {
+    !matches!(error, kube::Error::Api(status) if status.code < 500)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, Mutex};
+
+    use http::Method;
+
+    use super::*;
+
+    /// Restores a finished Job that has an owner, and returns the patches. The first requests fail
+    /// with `codes`. After them, the API has a Job that `manager` has created.
+    async fn patches_after(codes: &'static [u16], manager: &'static str) -> Vec<Value> {
+        let codes = Arc::new(Mutex::new(codes.iter().copied()));
+        let (sender, patches) = std::sync::mpsc::channel::<Value>();
+        let api = move |method: Method, body: String| {
+            if method == Method::PATCH {
+                sender.send(serde_json::from_str(&body).unwrap()).unwrap();
+            }
+            let usual = if method == Method::POST { 409 } else { 200 };
+            let code = codes.lock().unwrap().next().unwrap_or(usual);
+            let response = match code {
+                200 => json!({"metadata": {"uid": "new", "managedFields": [{"manager": manager}]}}),
+                _ => json!({"kind": "Status", "status": "Failure", "code": code}),
+            };
+            std::future::ready((StatusCode::from_u16(code).unwrap(), response.to_string()))
+        };
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(api)).into_future());
+        let client = crate::session::tests::session(&url).await.client();
+
+        let step = Step { object: finished_job(), action: Action::Create };
+        let mut creator = Creator::new(&client, &[], "");
+        let first = creator.restore(&step, SetOwners::Later).await;
+        creator.owners.insert("old-owner".into(), "new-owner".into());
+        if first.is_err() {
+            creator.restore(&step, SetOwners::Now).await.unwrap();
+        }
+        assert_eq!(creator.set_remaining_owners().await.created, 1);
+        patches.try_iter().collect()
+    }
+
+    fn finished_job() -> Object {
+        let resource = Resource {
+            group: "batch".into(),
+            plural: "jobs".into(),
+            kind: "Job".into(),
+            is_namespaced: true,
+            ..Resource::default()
+        };
+        let value = json!({
+            "apiVersion": "batch/v1",
+            "metadata": {
+                "namespace": "shop",
+                "name": "migrate",
+                "uid": "old",
+                "ownerReferences": [{"uid": "old-owner"}],
+            },
+            "spec": {"suspend": false},
+            "status": {"conditions": [{"type": "Complete", "status": "True"}]},
+        });
+        Object { resource, value, is_named: true, revision: 1 }
+    }
+
+    #[tokio::test]
+    async fn a_creation_whose_response_is_lost_is_completed_and_that_of_another_is_not() {
+        let expected = [
+            json!({"status": finished_job().value["status"]}),
+            json!({"spec": {"suspend": false}}),
+            json!({"metadata": {"ownerReferences": [{"uid": "new-owner"}]}}),
+        ];
+        // The Job is found at once, before the second attempt, or by that attempt's conflict.
+        let cases: [&[u16]; 3] = [&[500], &[500, 500], &[500, 404, 404]];
+        for codes in cases {
+            assert_eq!(patches_after(codes, MANAGER).await, expected, "{codes:?}");
+            assert!(patches_after(codes, "helm").await.is_empty(), "{codes:?}");
+        }
+        assert!(patches_after(&[], MANAGER).await.is_empty(), "another undelete was first");
     }
 }
