@@ -47,6 +47,8 @@ pub struct Manifest {
     pub(super) pod: Value,
     /// The JSON pointer of the main container. A patch puts its sidecar in front.
     pub(super) container: String,
+    /// The main container's arguments as they are written, without the program.
+    pub(super) command_line: Arguments,
     is_stand_in: bool,
 }
 
@@ -86,7 +88,10 @@ impl Manifest {
         if is_stand_in {
             remove_additions(&mut pod, &container);
         }
-        Ok(Self { bytes, pod, container, is_stand_in })
+        let words_of = |field: &str| items(pod.pointer(&format!("{container}/{field}")));
+        let words = words_of("command").chain(words_of("args")).filter_map(Value::as_str);
+        let command_line = Arguments::new(words.skip(1));
+        Ok(Self { bytes, pod, container, command_line, is_stand_in })
     }
 
     /// Whether the pod only idles, so that the keeper has to run etcd.
@@ -120,17 +125,11 @@ impl Manifest {
         self.of_container("image").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// The arguments as they are written, without the program.
-    pub(super) fn command_line(&self) -> Arguments {
-        let words = items(self.of_container("command")).chain(items(self.of_container("args")));
-        Arguments::new(words.filter_map(Value::as_str).skip(1))
-    }
-
     /// The arguments with which the keeper runs this etcd. They include the flags that it needs
     /// from the environment, and name the data directory by its path on the node.
     #[must_use]
     pub fn arguments(&self) -> Arguments {
-        let mut arguments = self.command_line();
+        let mut arguments = self.command_line.clone();
         for flag in KEEPERS_FLAGS {
             if let Some(value) = self.value(flag).filter(|value| arguments.get(flag) != Some(value))
             {
@@ -158,7 +157,7 @@ impl Manifest {
     pub fn value(&self, flag: &str) -> Option<String> {
         let name = Arguments::variable(flag);
         let variables = || items(self.of_container("env"));
-        let value = match self.command_line().get(flag) {
+        let value = match self.command_line.get(flag) {
             Some(value) => value.to_owned(),
             None if variables().any(|variable| text(variable, "/name") == Some(&name)) => {
                 format!("$({name})")

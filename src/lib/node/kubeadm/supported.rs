@@ -141,7 +141,7 @@ impl Manifest {
             (self.field("/spec/initContainers/0").is_some(), Finding::InitContainer),
             (user.is_some_and(|user| user != 0), Finding::Rootless),
             (
-                self.command_line().get(CLIENT).is_none() && self.value(CLIENT).is_some(),
+                self.command_line.get(CLIENT).is_none() && self.value(CLIENT).is_some(),
                 Finding::ListenersInEnvironment,
             ),
         ];
