@@ -7,10 +7,11 @@
 //! - `upstream`: the connections to the members, and which of them gets the requests.
 //! - `serve`: the API server's connections, and its reads, writes and watches.
 //! - [`process`]: the supervisor that owns the port, and the worker that it starts and upgrades.
-//! - `pings`: keeps gRPC's bandwidth pings rare on both sides.
+//! - `batch` and `pings`: keep the packets of a call few, on both sides.
 //! - `mode`: what differs on a kubeadm node.
 //! - [`files`] and [`status`]: the contract with the agent.
 
+mod batch;
 mod clients;
 pub mod files;
 mod metrics;

@@ -30,6 +30,7 @@ pub(crate) struct Metrics {
     pub(crate) requests: Labelled,
     pub(crate) in_doubt: Labelled,
     pub(crate) bare_writes: Labelled,
+    pub(crate) probes: Counter,
     pub(crate) home_changes: Counter,
     pub(crate) held_seconds: Counter<f64, AtomicU64>,
     pub(crate) fit_voters: Gauge,
@@ -42,6 +43,7 @@ impl Metrics {
             requests: Labelled::new("kind", &["read", "list", "write", "watch", "unsupported"]),
             in_doubt: Labelled::new("outcome", &["applied", "voided", "unknown"]),
             bare_writes: Labelled::new("reason", &["shape", "no_slot", "receipt_refused"]),
+            probes: Counter::default(),
             home_changes: Counter::default(),
             held_seconds: Counter::default(),
             fit_voters: Gauge::default(),
@@ -72,6 +74,11 @@ impl Metrics {
             "held_seconds",
             "Time that calls waited for a fit member",
             self.held_seconds.clone(),
+        );
+        registry.register(
+            "probes",
+            "Requests with which the relay observes etcd",
+            self.probes.clone(),
         );
         registry.register("fit_voters", "Voters that can serve requests", self.fit_voters.clone());
         registry.register("connections", "Open connections from clients", self.connections.clone());

@@ -48,6 +48,7 @@ fn compare(nodes: u8, flags: &[&str]) {
 
     fixture.succeed(fixture.operator_command(&ADOPT).args(flags));
     until_nodes_record(&fixture, usize::from(nodes).min(2));
+    until_expiry_is_read(&fixture);
     let adopted = measure(&fixture, "adopted");
 
     fixture.release(flags);
@@ -66,6 +67,15 @@ fn compare(nodes: u8, flags: &[&str]) {
     print_row("idle, millicores", |footprint| footprint.idle.millicores());
     print_row("under load, millicores", |footprint| footprint.loaded.millicores());
     print_row("highest rate, requests/s", |footprint| footprint.highest_rate);
+}
+
+/// The pod that reads the certificates' dates runs a minute after an adoption, and then once a day.
+fn until_expiry_is_read(fixture: &Fixture) {
+    let report = "var/lib/etcd-operator/kube-system/kube-etcd/agent/expiry.json";
+    let nodes = fixture.bed.options().all();
+    fixture.until("the certificates' dates are read", LIMIT, || {
+        nodes.iter().all(|node| fixture.bed.layout.disk(node, report).exists())
+    });
 }
 
 struct Footprint {

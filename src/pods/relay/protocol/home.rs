@@ -154,6 +154,12 @@ impl Router {
         home.is_some_and(is_prompt) && self.fit().any(|fit| fit == member)
     }
 
+    /// Whether a voter that still counts as fit has not answered its probe yet.
+    #[must_use]
+    pub fn awaits_answer(&self) -> bool {
+        self.voters.values().any(|voter| voter.fit_since.is_some() && voter.silent_since.is_some())
+    }
+
     /// Rendezvous hashing spreads the relays of nodes without a member over the voters.
     fn rank(&self, member: MemberId) -> u64 {
         let mut hasher = DefaultHasher::new();
@@ -203,6 +209,17 @@ mod tests {
         assert_eq!(homes, [true, true, true, false]);
         let homes = [500, 10_400, 10_500].map(|at| round(&mut router, at, &VOTERS) == Some(OWN));
         assert_eq!(homes, [false, false, true]);
+    }
+
+    #[test]
+    fn a_silent_voters_answer_is_awaited_until_it_is_unfit() {
+        let mut router = settled("cp1", Some(OWN));
+        assert!(!router.awaits_answer());
+        let awaits = [100, 200, 300, 400].map(|at| {
+            round(&mut router, at, &VOTERS[..2]);
+            router.awaits_answer()
+        });
+        assert_eq!(awaits, [true, true, true, false]);
     }
 
     #[test]

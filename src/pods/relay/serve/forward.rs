@@ -13,7 +13,7 @@ use super::wait::{Backoff, outcome_unknown, wait};
 use crate::protocol::write::Outcome;
 use crate::upstream::Upstream;
 use crate::upstream::link::{Failure, Head, Incoming, Lane, Link};
-use crate::wire::messages::{StatusResponse, Written};
+use crate::wire::messages::{RangeConsistency, StatusResponse, Written};
 use crate::wire::{errors, frame, method};
 
 /// "Too many requests" is passed on after this time, so that the client learns of the overload.
@@ -34,11 +34,16 @@ pub(super) async fn stream(
     retry: Retry,
     limit: Option<Duration>,
 ) {
+    // A list can take so long that its response says nothing about the present.
+    let shows_quorum = lane == Lane::Calls && is_linearizable_read(head, &request);
     let (link, mut incoming, first) =
         match wait(&mut responder, limit, begin(upstream, lane, head, request, retry)).await {
             Ok(begun) => begun,
             Err(status) => return responder.finish(&status, retry),
         };
+    if shows_quorum {
+        link.note_served();
+    }
     responder.send(first);
     let stop = loop {
         let stalls = async {
@@ -60,6 +65,11 @@ pub(super) async fn stream(
         (Stop::Failed(_), Retry::Unsafe) => outcome_unknown(),
     };
     responder.finish(&status, retry);
+}
+
+fn is_linearizable_read(head: &Head, request: &Bytes) -> bool {
+    head.method == method::RANGE
+        && frame::decode::<RangeConsistency>(request).is_some_and(|range| !range.serializable)
 }
 
 /// Tries until the first bytes of a response are there.
@@ -149,5 +159,20 @@ pub(super) async fn idempotent(
             failure => failure.permanent().map_or(Ok(()), Err)?,
         }
         backoff.pause().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_call_that_an_isolated_member_answers_does_not_replace_a_probe() {
+        // The key "k", and then the field `serializable` of etcd's RangeRequest.
+        let linearizable = Bytes::from_static(b"\0\0\0\0\x03\x0a\x01k");
+        let serializable = Bytes::from_static(b"\0\0\0\0\x05\x0a\x01k\x38\x01");
+        assert!(is_linearizable_read(&Head::own(method::RANGE), &linearizable));
+        assert!(!is_linearizable_read(&Head::own(method::RANGE), &serializable));
+        assert!(!is_linearizable_read(&Head::own(method::STATUS), &frame::encode(&())));
     }
 }

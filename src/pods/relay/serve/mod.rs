@@ -26,6 +26,7 @@ use tonic::Status;
 use self::pool::Pool;
 use self::stream::{Budget, Origin, Request, Requests, Responder, Retry};
 use self::wait::wait;
+use crate::batch::batched;
 use crate::pings::FewerPings;
 use crate::tls::HTTP2;
 use crate::upstream::Upstream;
@@ -136,13 +137,15 @@ impl Server {
             return local::splice(&self.upstream, member, tls).await;
         }
         let certificate = tls.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
+        let (stream, flusher) = batched(tls);
         // The client is authenticated, so h2's limits against floods would only close the
         // connections of a busy API server.
         let handshake = h2::server::Builder::new()
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_pending_accept_reset_streams(usize::MAX)
             .max_local_error_reset_streams(None)
-            .handshake(FewerPings::server(tls));
+            .handshake(FewerPings::server(stream));
+        let handshake = flusher.drive(handshake);
         let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
         self.upstream.metrics.connections.inc();
         let _counted =
@@ -156,7 +159,7 @@ impl Server {
         });
         loop {
             tokio::select! {
-                accepted = connection.accept() => {
+                accepted = flusher.drive(connection.accept()) => {
                     let Some(Ok((request, respond))) = accepted else { break };
                     tokio::spawn(Arc::clone(&self).call(request, respond, origin.clone()));
                 }

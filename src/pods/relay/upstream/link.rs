@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,12 +13,15 @@ use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderMap, HeaderValue, Uri, header};
 use rustix::net::sockopt;
 use rustls::pki_types::ServerName;
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use crate::batch::batched;
+use crate::lock;
 use crate::pings::FewerPings;
 use crate::protocol::write::Outcome;
 use crate::wire::messages::StatusResponse;
@@ -30,6 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long sent data may stay unacknowledged. etcd answers frequent HTTP/2 PINGs with GOAWAY, so
 /// none are sent.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// rustls alone would read 4 KiB with each system call.
+const READ_BUFFER_BYTES: usize = 64 << 10;
 /// More than the windows of all streams together, or one stalled reader would block the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 
@@ -133,6 +139,9 @@ pub(crate) struct Link {
     pub(crate) member: MemberId,
     /// A closed link takes no new calls. Those in flight may still finish, as after a GOAWAY.
     pub(crate) closed: CancellationToken,
+    /// When the member last answered a write or a linearizable read of one key. Like a probe, that
+    /// shows that it has a quorum and applies its log.
+    pub(super) served_at: Mutex<Option<Instant>>,
     calls: Connection,
     lists: Connection,
     watches: Connection,
@@ -170,10 +179,16 @@ impl Link {
             cluster: ids.0,
             member: ids.1,
             closed,
+            served_at: Mutex::new(None),
             calls,
             lists,
             watches,
         })
+    }
+
+    /// Notes the response to a call that only a member with a quorum can answer.
+    pub(crate) fn note_served(&self) {
+        *lock(&self.served_at) = Some(Instant::now());
     }
 
     /// Opens a stream.
@@ -251,14 +266,17 @@ impl Connection {
         .await??;
         tune(&tcp)?;
         let handshake = async {
+            let tcp = BufReader::with_capacity(READ_BUFFER_BYTES, tcp);
+            let (stream, flusher) = batched(tls.connect(name, tcp).await?);
+            // This handshake only writes, so the first flush can follow it.
             let (sender, driver) = h2::client::Builder::new()
                 .initial_window_size(lane.window())
                 .initial_connection_window_size(CONNECTION_WINDOW)
                 .max_local_error_reset_streams(None)
-                .handshake(FewerPings::client(tls.connect(name, tcp).await?))
+                .handshake(FewerPings::client(stream))
                 .await?;
             let guard = closed.clone().drop_guard();
-            tokio::spawn(async move { (driver.await, guard).0 });
+            tokio::spawn(async move { (flusher.drive(driver).await, guard).0 });
             let connection = Self { authority: authority.clone(), sender, closed: closed.clone() };
             let response =
                 send(connection.open(&Head::own(method::STATUS)).await?, frame::encode(&()))?

@@ -3,6 +3,7 @@
 
 mod endpoint;
 pub(crate) mod link;
+mod probe;
 mod view;
 
 use std::collections::BTreeMap;
@@ -28,11 +29,17 @@ use crate::metrics::Metrics;
 use crate::mode::Mode;
 use crate::status::Status;
 use crate::tls::Tls;
-use crate::wire::frame;
-use crate::wire::messages::AnyResponse;
+use crate::wire::messages::{AnyResponse, Range, RangeResponse};
+use crate::wire::{frame, method};
 
 /// A call that takes longer makes the relay probe all voters more often and ask for the term.
 const LATE_AFTER: Duration = Duration::from_millis(25);
+/// The interval of probes, member lists and dials while requests are late or held.
+const FAST: Duration = Duration::from_millis(100);
+/// The interval of probes and dials otherwise.
+const SLOW: Duration = Duration::from_secs(1);
+/// Longer than etcd's own limit for a read, 7 s with its default timers.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often the route is computed when nothing happens.
 const TICK: Duration = Duration::from_millis(250);
 
@@ -49,8 +56,14 @@ pub(crate) struct Upstream {
     route: watch::Sender<Route>,
     /// The number of calls that are late.
     late: watch::Sender<usize>,
-    /// When the home last answered a write in the route's term.
-    term_confirmed: Mutex<Instant>,
+    last_write: Mutex<LastWrite>,
+}
+
+/// The last write that the home answered in the route's term.
+#[derive(Clone, Copy)]
+struct LastWrite {
+    answered_at: Instant,
+    latency: Duration,
 }
 
 impl Upstream {
@@ -71,7 +84,10 @@ impl Upstream {
             view: Mutex::new(View::new(config, state)),
             route: watch::Sender::new(Route::default()),
             late: watch::Sender::new(0),
-            term_confirmed: Mutex::new(Instant::now()),
+            last_write: Mutex::new(LastWrite {
+                answered_at: Instant::now(),
+                latency: Duration::ZERO,
+            }),
         }
     }
 
@@ -190,7 +206,7 @@ impl Upstream {
         loop {
             let link = self.hold(|route| &route.watches).await;
             tokio::select! {
-                read = endpoint::get(&link, endpoint::PROBED_KEY) => match read {
+                read = self.get(&link, probe::KEY) => match read {
                     Some(_) => return link,
                     None => sleep(TICK).await,
                 },
@@ -241,20 +257,37 @@ impl Upstream {
         call.await
     }
 
+    /// A call with which the relay observes the cluster.
+    async fn ask<M: prost::Message + Default>(
+        &self,
+        link: &Link,
+        method: &'static str,
+        request: &impl prost::Message,
+    ) -> Option<M> {
+        self.metrics.probes.inc();
+        tokio::time::timeout(CALL_TIMEOUT, link.ask(method, frame::encode(request))).await.ok()?
+    }
+
+    /// A linearizable read of the relay's own.
+    async fn get(&self, link: &Link, key: &'static str) -> Option<RangeResponse> {
+        self.ask(link, method::RANGE, &Range { key: key.into(), ..Range::default() }).await
+    }
+
     /// Resolves while a call is late.
     async fn hurry(&self) {
         let _ = self.late.subscribe().wait_for(|count| *count > 0).await;
     }
 
     /// The response to a write names the home's term, so the home need not be asked for it.
-    fn note_term(&self, link: &Arc<Link>, response: &Bytes) {
+    fn note_write(&self, link: &Arc<Link>, response: &Bytes, latency: Duration) {
+        link.note_served();
         let Some(AnyResponse { header: Some(header) }) = frame::decode(response) else { return };
         let confirms_route = {
             let route = self.route.borrow();
             route.home.as_ref() == Some(link) && route.term == header.raft_term
         };
         if confirms_route {
-            *lock(&self.term_confirmed) = Instant::now();
+            *lock(&self.last_write) = LastWrite { answered_at: Instant::now(), latency };
         }
     }
 
@@ -268,12 +301,13 @@ impl Upstream {
         limit: Duration,
     ) -> Result<Bytes, Failure> {
         let term = self.route.borrow().term;
+        let sent = Instant::now();
         let is_doubtful =
             |route: &Route| (route.term > term || !route.fit.contains(link)).then_some(());
         tokio::select! {
             biased;
             response = self.timed(link.call(head, request)) => {
-                response.inspect(|response| self.note_term(link, response))
+                response.inspect(|response| self.note_write(link, response, sent.elapsed()))
             }
             _ = tokio::time::timeout(limit, self.until(is_doubtful)) => Err(Failure::Lost),
         }

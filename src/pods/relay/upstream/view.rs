@@ -215,6 +215,16 @@ impl View {
         self.router.is_bystander(link.member, patience, self.started.elapsed())
     }
 
+    /// See [`Router::awaits_answer`].
+    pub(super) fn awaits_answer(&self) -> bool {
+        self.router.awaits_answer()
+    }
+
+    /// The number of voters in the last member list.
+    pub(super) fn voters(&self) -> usize {
+        self.members.iter().filter(|member| !member.is_learner).count()
+    }
+
     pub(super) fn answered(&mut self, probe: Probe, header: Header) {
         self.router.answered(probe, header.revision, self.started.elapsed());
         self.saw_term(header.raft_term);
@@ -269,7 +279,7 @@ impl View {
             self.is_voter(link) && self.links().any(|open| open == link)
         });
         self.watches = watches;
-        let is_small = self.members.iter().filter(|member| !member.is_learner).count() <= 2;
+        let is_small = self.voters() <= 2;
         let limit = if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
         // Reads also stall under an overloaded leader, and caches that list again would add to that.
         let is_cut_off = self.answered.elapsed() >= limit

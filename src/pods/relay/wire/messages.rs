@@ -24,6 +24,14 @@ pub struct Range {
     pub range_end: Bytes,
 }
 
+/// The consistency that a RangeRequest asks for.
+#[derive(Clone, PartialEq, Message)]
+pub struct RangeConsistency {
+    /// A member answers such a read without a quorum.
+    #[prost(bool, tag = "7")]
+    pub serializable: bool,
+}
+
 #[derive(Clone, PartialEq, Message)]
 pub struct RangeResponse {
     #[prost(message, optional, tag = "1")]

@@ -1,7 +1,8 @@
 //! Reads what the nodes use: CPU and memory from `/proc`, and requests from the metrics.
 //!
 //! etcd counts its requests by method, and not by client. The relays count those that they pass
-//! on for the API servers, so the rest are the operator's own.
+//! on for the API servers, and their own probes. The rest are from the agents, the keepers and the
+//! controller.
 
 use std::collections::BTreeMap;
 use std::process::Command;
@@ -154,6 +155,8 @@ fn requests(nodes: &[Node]) -> BTreeMap<String, f64> {
         for line in metrics(node, RELAY_METRICS_PORT).lines() {
             if line.starts_with("etcd_operator_relay_requests_total{") {
                 add("relayed for API servers", line);
+            } else if line.starts_with("etcd_operator_relay_probes_total ") {
+                add("the relays' probes", line);
             }
         }
     }

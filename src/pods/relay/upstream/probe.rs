@@ -1,0 +1,118 @@
+//! When a voter is probed.
+//!
+//! A probe is a linearizable read. It shows that a member is a voter, has a quorum and applies its
+//! log, and Status shows none of that. Every voter is probed each second. The home is also probed
+//! after 250 ms of silence, and a late call makes the probes more frequent. Responses to the
+//! clients show as much as a probe, so a home that keeps answering them needs no more probes.
+
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::link::Link;
+use super::{CALL_TIMEOUT, FAST, LATE_AFTER, SLOW, Upstream};
+use crate::lock;
+
+/// The key that a probe reads. It need not exist.
+pub(super) const KEY: &str = "etcd-operator/relay";
+/// How long the home may be silent before it is probed, while no call is late.
+const PROBE_HOME: Duration = Duration::from_millis(250);
+/// The pause after a failed probe, and while the member is no voter.
+const RETRY: Duration = Duration::from_millis(20);
+
+/// Probes the member behind a link, until the future is dropped.
+pub(super) async fn run(upstream: &Upstream, link: &Arc<Link>) {
+    // A former home may still have calls in flight, which wait until it is found unfit.
+    let mut has_calls_until = Instant::now();
+    loop {
+        if !lock(&upstream.view).is_voter(link) {
+            sleep(RETRY).await;
+            continue;
+        }
+        let probe = lock(&upstream.view).probe(link);
+        let is_home = upstream.route.borrow().home.as_ref() == Some(link);
+        let response = if is_home {
+            has_calls_until = Instant::now() + CALL_TIMEOUT;
+            upstream.timed(upstream.get(link, KEY)).await
+        } else {
+            upstream.get(link, KEY).await
+        };
+        let Some(header) = response.and_then(|response| response.header) else {
+            // An election ends the reads that wait, and the next one is answered.
+            sleep(RETRY).await;
+            continue;
+        };
+        upstream.update(|view| view.answered(probe, header));
+        let has_clients = upstream.metrics.connections.get() > 0;
+        let has_other_voters = lock(&upstream.view).voters() > 1;
+        tokio::select! {
+            () = sleep(until_next_multiple(SLOW, SystemTime::now()).max(FAST)) => {}
+            () = until_silent(upstream, link), if is_home && has_clients && has_other_voters => {}
+            () = until_suspect(upstream, link, has_calls_until) => {}
+        }
+    }
+}
+
+/// Resolves once the home has answered nothing for [`PROBE_HOME`].
+async fn until_silent(upstream: &Upstream, link: &Link) {
+    sleep(PROBE_HOME).await;
+    while let Some(due) = postponed(upstream, link, PROBE_HOME) {
+        sleep_until(due).await;
+    }
+}
+
+/// Resolves when a call is late, and a probe of this member could make the relay leave it or choose
+/// it. Under load some call is always late, and needless probes would add to the load.
+async fn until_suspect(upstream: &Upstream, link: &Link, has_calls_until: Instant) {
+    let mut earliest = Instant::now() + FAST;
+    loop {
+        until_urgent(upstream, earliest).await;
+        let may_have_calls = Instant::now() < has_calls_until;
+        if !may_have_calls && lock(&upstream.view).is_bystander(link, LATE_AFTER) {
+            earliest = Instant::now() + FAST;
+        } else if let Some(due) = postponed(upstream, link, LATE_AFTER) {
+            earliest = due;
+        } else {
+            return;
+        }
+    }
+}
+
+/// When the member will have answered no client for `silence`, or `None` if its probe is due now.
+fn postponed(upstream: &Upstream, link: &Link, silence: Duration) -> Option<Instant> {
+    // A silent voter is found unfit by the probes that another one answers meanwhile.
+    if lock(&upstream.view).awaits_answer() {
+        return None;
+    }
+    let served_at = (*lock(&link.served_at))?;
+    Some(served_at + silence).filter(|due| *due > Instant::now())
+}
+
+/// The time until the clock is next at a multiple of `interval`. All relays probe at those moments,
+/// so the members wake once for all of them. Whatever the clock says, it is at most `interval`.
+fn until_next_multiple(interval: Duration, now: SystemTime) -> Duration {
+    let since_epoch = now.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
+    let past_multiple = since_epoch.as_nanos() % interval.as_nanos();
+    interval - Duration::from_nanos(u64::try_from(past_multiple).unwrap_or(0))
+}
+
+/// Resolves while a call is late, but not before `earliest`. It sets no timer until a call is late.
+async fn until_urgent(upstream: &Upstream, earliest: Instant) {
+    upstream.hurry().await;
+    sleep_until(earliest).await;
+    upstream.hurry().await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_clock_delays_a_probe_beyond_its_interval() {
+        let epoch = SystemTime::UNIX_EPOCH;
+        let clocks = [epoch - FAST, epoch, epoch + FAST, epoch + SLOW + FAST * 3];
+        let pauses = clocks.map(|now| until_next_multiple(PROBE_HOME, now).as_millis());
+        assert_eq!(pauses, [250, 250, 150, 200]);
+    }
+}
