@@ -90,6 +90,7 @@ impl<'a> Queue<'a> {
                 self.open.push(step);
                 continue;
             }
+            // An object is not created with an absent owner, so one such owner defers all its references.
             let lacks_owner = owners(&object.value).any(|uid| self.absent.contains(uid));
             let set_owners = if lacks_owner { SetOwners::Later } else { SetOwners::Now };
             match creator.restore(step, set_owners).await {
