@@ -34,13 +34,17 @@ pub(crate) struct Flusher<S>(Arc<Mutex<BufWriter<S>>>);
 
 impl<S: AsyncWrite + Unpin> Flusher<S> {
     /// Awaits a future that writes to the stream, and flushes after each poll of it.
-    pub(crate) async fn drive<T>(&self, writer: impl Future<Output = T>) -> T {
+    ///
+    /// After an error the connection must be dropped, because a second flush could repeat bytes.
+    pub(crate) async fn drive<T>(&self, writer: impl Future<Output = T>) -> io::Result<T> {
         let mut writer = pin!(writer);
         poll_fn(|context| {
             let polled = writer.as_mut().poll(context);
-            // A full socket wakes this task again, and a broken one also fails h2's next read.
-            let _ = Pin::new(&mut *lock(&self.0)).poll_flush(context);
-            polled
+            match Pin::new(&mut *lock(&self.0)).poll_flush(context) {
+                Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
+                // A full socket wakes this task again.
+                Poll::Ready(Ok(())) | Poll::Pending => polled.map(Ok),
+            }
         })
         .await
     }
@@ -105,8 +109,16 @@ mod tests {
                 assert_eq!(sent(), b"");
             }
         };
-        flusher.drive(write_two_frames).await;
+        flusher.drive(write_two_frames).await.unwrap();
         assert_eq!(sent(), b"datatail");
+    }
+
+    #[tokio::test]
+    async fn a_failed_flush_is_reported() {
+        let (near, far) = tokio::io::duplex(7);
+        drop(far);
+        let (mut stream, flusher) = batched(near);
+        assert!(flusher.drive(stream.write_all(b"data")).await.is_err());
     }
 
     #[tokio::test]

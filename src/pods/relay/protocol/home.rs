@@ -110,6 +110,11 @@ impl Router {
         voter.silent_since = voter.answered.filter(|newest| voter.last_sent > *newest);
     }
 
+    /// A write was answered with this revision, so no later probe may be answered with a lower one.
+    pub fn saw_revision(&mut self, revision: i64) {
+        self.revision = self.revision.max(revision);
+    }
+
     /// Its connection failed, or it sent GOAWAY.
     pub fn failed(&mut self, member: MemberId, now: Duration) {
         if let Some(voter) = self.voters.get_mut(&member) {

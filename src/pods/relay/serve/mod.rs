@@ -146,7 +146,9 @@ impl Server {
             .max_local_error_reset_streams(None)
             .handshake(FewerPings::server(stream));
         let handshake = flusher.drive(handshake);
-        let Ok(Ok(mut connection)) = timeout(HANDSHAKE_TIMEOUT, handshake).await else { return };
+        let Ok(Ok(Ok(mut connection))) = timeout(HANDSHAKE_TIMEOUT, handshake).await else {
+            return;
+        };
         self.upstream.metrics.connections.inc();
         let _counted =
             is_api_servers_port.then(|| self.upstream.clients.connected(certificate.as_deref()));
@@ -160,7 +162,7 @@ impl Server {
         loop {
             tokio::select! {
                 accepted = flusher.drive(connection.accept()) => {
-                    let Some(Ok((request, respond))) = accepted else { break };
+                    let Ok(Some(Ok((request, respond)))) = accepted else { break };
                     tokio::spawn(Arc::clone(&self).call(request, respond, origin.clone()));
                 }
                 () = close.cancelled() => break,

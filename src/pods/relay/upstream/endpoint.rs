@@ -130,7 +130,9 @@ async fn poll_term(upstream: &Upstream, link: &Arc<Link>) {
         upstream.hurry().await;
         let last_write = *lock(&upstream.last_write);
         // Under load every call is late, and a request each 20 ms would add to the load.
-        let interval = last_write.latency.clamp(POLL_TERM, FAST);
+        let writes_flow = last_write.answered_at.elapsed() < 2 * FAST;
+        let interval =
+            if writes_flow { last_write.latency.clamp(POLL_TERM, FAST) } else { POLL_TERM };
         let due = last_write.answered_at + interval;
         if due > Instant::now() {
             tokio::time::sleep_until(due).await;

@@ -282,6 +282,11 @@ impl Upstream {
     fn note_write(&self, link: &Arc<Link>, response: &Bytes, latency: Duration) {
         link.note_served();
         let Some(AnyResponse { header: Some(header) }) = frame::decode(response) else { return };
+        lock(&self.view).saw_revision(header.revision);
+        let is_new_term = header.raft_term > self.route.borrow().term;
+        if is_new_term {
+            self.update(|view| view.saw_term(header.raft_term));
+        }
         let confirms_route = {
             let route = self.route.borrow();
             route.home.as_ref() == Some(link) && route.term == header.raft_term

@@ -3,7 +3,7 @@
 //! A probe is a linearizable read. It shows that a member is a voter, has a quorum and applies its
 //! log, and Status shows none of that. Every voter is probed each second. The home is also probed
 //! after 250 ms of silence, and a late call makes the probes more frequent. Responses to the
-//! clients show as much as a probe, so a home that keeps answering them needs no more probes.
+//! clients show as much as a probe, so a home that answers them in time needs no more probes.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -57,7 +57,10 @@ pub(super) async fn run(upstream: &Upstream, link: &Arc<Link>) {
 /// Resolves once the home has answered nothing for [`PROBE_HOME`].
 async fn until_silent(upstream: &Upstream, link: &Link) {
     sleep(PROBE_HOME).await;
-    while let Some(due) = postponed(upstream, link, PROBE_HOME) {
+    // Another voter is found unfit by the probes that the home answers while that voter is silent.
+    while !lock(&upstream.view).awaits_answer() {
+        let due = lock(&link.served_at).map(|served_at| served_at + PROBE_HOME);
+        let Some(due) = due.filter(|due| *due > Instant::now()) else { return };
         sleep_until(due).await;
     }
 }
@@ -65,28 +68,13 @@ async fn until_silent(upstream: &Upstream, link: &Link) {
 /// Resolves when a call is late, and a probe of this member could make the relay leave it or choose
 /// it. Under load some call is always late, and needless probes would add to the load.
 async fn until_suspect(upstream: &Upstream, link: &Link, has_calls_until: Instant) {
-    let mut earliest = Instant::now() + FAST;
     loop {
-        until_urgent(upstream, earliest).await;
+        until_urgent(upstream, Instant::now() + FAST).await;
         let may_have_calls = Instant::now() < has_calls_until;
-        if !may_have_calls && lock(&upstream.view).is_bystander(link, LATE_AFTER) {
-            earliest = Instant::now() + FAST;
-        } else if let Some(due) = postponed(upstream, link, LATE_AFTER) {
-            earliest = due;
-        } else {
+        if may_have_calls || !lock(&upstream.view).is_bystander(link, LATE_AFTER) {
             return;
         }
     }
-}
-
-/// When the member will have answered no client for `silence`, or `None` if its probe is due now.
-fn postponed(upstream: &Upstream, link: &Link, silence: Duration) -> Option<Instant> {
-    // A silent voter is found unfit by the probes that another one answers meanwhile.
-    if lock(&upstream.view).awaits_answer() {
-        return None;
-    }
-    let served_at = (*lock(&link.served_at))?;
-    Some(served_at + silence).filter(|due| *due > Instant::now())
 }
 
 /// The time until the clock is next at a multiple of `interval`. All relays probe at those moments,

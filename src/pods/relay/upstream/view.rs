@@ -240,6 +240,11 @@ impl View {
         self.leaderless = (leader == 0).then(|| self.leaderless.unwrap_or_else(Instant::now));
     }
 
+    /// See [`Router::saw_revision`].
+    pub(super) fn saw_revision(&mut self, revision: i64) {
+        self.router.saw_revision(revision);
+    }
+
     pub(super) fn saw_term(&mut self, term: u64) {
         self.term = self.term.max(term);
     }
