@@ -281,8 +281,10 @@ async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_
     let error = response.unwrap_err();
     assert!(error.to_string().contains("too many requests"), "{error}");
     members[0].signal(Signal::CONT);
+    let responses = writes.join_all().await;
+    let acknowledged = responses.iter().filter(|(_, response)| response.is_ok()).count();
     let mut applied = 0_i64;
-    for (key, response) in writes.join_all().await {
+    for (key, response) in responses {
         match response {
             Ok(response) => assert!(response.succeeded(), "{key} conflicted with itself"),
             // The relay holds a write without a deadline for 30 s, and then promises neither
@@ -298,6 +300,6 @@ async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_
     assert_eq!(relay.metric(r#"attempts_in_doubt_total{outcome="unknown"}"#), 0.0);
     let count = etcd_client::GetOptions::new().with_prefix().with_count_only();
     assert_eq!(etcd.get("/o/", Some(count)).await.unwrap().count(), applied);
-    assert!(applied > 3000, "{applied}");
+    assert!(acknowledged > 3000, "{acknowledged}");
     assert_eq!(relay.metric(r#"bare_writes_total{reason="no_slot"}"#), 0.0);
 }
