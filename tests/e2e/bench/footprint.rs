@@ -15,11 +15,14 @@ use crate::support::Fixture;
 use crate::support::backups::until_nodes_record;
 use crate::support::kubeadm::{ADOPT, LIMIT};
 
+/// A control plane that has just started needs a quarter more CPU at rest, which would flatter the
+/// operator. So it first gets some load, and then this pause.
+const WARM_UP: Duration = Duration::from_secs(30);
 /// The relays return to their own members after this time.
 const SETTLE: Duration = Duration::from_secs(10);
 /// Both are multiples of 10 s, the period of the kubelets' and the agents' regular work.
-const IDLE: Duration = Duration::from_secs(20);
-const LOADED: Duration = Duration::from_secs(10);
+const IDLE: Duration = Duration::from_secs(30);
+const LOADED: Duration = Duration::from_secs(20);
 /// Requests per second under load, to all API servers together.
 const RATE: u32 = 100;
 /// How long each rate is tried in the search for the highest.
@@ -27,6 +30,8 @@ const TRIAL: Duration = Duration::from_secs(5);
 const MAX_TRIALS: usize = 8;
 /// The ratio of two rates in that search.
 const STEP: f64 = 1.1;
+/// The search starts at this share of the throughput, because an overload outlasts its trial.
+const FIRST_SHARE: f64 = 0.75;
 const P99_LIMIT: Duration = Duration::from_secs(1);
 
 #[test]
@@ -44,6 +49,8 @@ fn three_nodes() {
 /// `flags` are for both `adopt` and `release`.
 fn compare(nodes: u8, flags: &[&str]) {
     let fixture = Fixture::kubeadm(nodes);
+    throughput(&fixture);
+    sleep(WARM_UP);
     let before = measure(&fixture, "kubeadm alone");
 
     fixture.succeed(fixture.operator_command(&ADOPT).args(flags));
@@ -100,9 +107,9 @@ fn measure(fixture: &Fixture, state: &str) -> Footprint {
     Footprint { idle, loaded, highest_rate }
 }
 
-/// Steps up or down from the throughput until the verdict changes. Returns 0 if no rate passes.
+/// Steps up or down until the verdict changes. Returns 0 if no rate passes.
 fn highest_rate(fixture: &Fixture) -> f64 {
-    let mut rate = throughput(fixture) * STEP;
+    let mut rate = throughput(fixture) * FIRST_SHARE;
     let mut passed = None;
     let mut has_failed = false;
     for _ in 0..MAX_TRIALS {
