@@ -134,13 +134,17 @@ impl Router {
         }
         let fit_for = |id: &MemberId| Some(now.saturating_sub(self.voters.get(id)?.fit_since?));
         let is_fit = |id: &MemberId| fit_for(id).is_some();
-        let best =
-            self.voters.keys().copied().filter(is_fit).max_by_key(|id| {
-                (!self.avoided.contains(id), Some(*id) == self.own, self.rank(*id))
-            });
+        let best = self.preferred();
         let returning = best.filter(|best| fit_for(best) >= Some(RETURN_AFTER));
         self.home = returning.or(self.home.filter(is_fit)).or(best);
         self.home
+    }
+
+    /// The fit voter that is the home, or will be once it has been fit for long enough.
+    #[must_use]
+    pub fn preferred(&self) -> Option<MemberId> {
+        self.fit()
+            .max_by_key(|id| (!self.avoided.contains(id), Some(*id) == self.own, self.rank(*id)))
     }
 
     /// The voters that were fit at the last call of [`Self::home`].

@@ -5,6 +5,7 @@ mod endpoint;
 pub(crate) mod link;
 mod probe;
 mod view;
+mod watches;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

@@ -26,6 +26,8 @@ pub(super) async fn run(upstream: &Upstream, link: &Arc<Link>) {
     // A former home may still have calls in flight, which wait until it is found unfit.
     let mut has_calls_until = Instant::now();
     loop {
+        // An adopted member has a second link, over loopback, and one probe is enough.
+        upstream.until(|route| (!route.is_spare(link)).then_some(())).await;
         if !lock(&upstream.view).is_voter(link) {
             sleep(RETRY).await;
             continue;

@@ -9,6 +9,7 @@ use etcd_operator_types::{ClusterId, MemberId};
 use tokio::time::Instant;
 
 use super::link::Link;
+use super::watches::{Candidates, Watches};
 use crate::files::{Config, State};
 use crate::mode::Mode;
 use crate::protocol::home::{Probe, Router};
@@ -22,10 +23,6 @@ const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 const SMALL_CUT_OFF_AFTER: Duration = Duration::from_secs(30);
 /// Within this time, a voter that has a leader has said so.
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
-/// Lists wait for the API server's watch cache, so the watches follow the home soon.
-const WATCHES_FOLLOW_AFTER: Duration = Duration::from_millis(400);
-/// Watches that resume from an old revision stall a member, which can then look unfit in turn.
-const WATCHES_STAY: Duration = Duration::from_secs(10);
 
 /// Where calls go.
 #[derive(Debug, Default, PartialEq)]
@@ -37,6 +34,14 @@ pub(super) struct Route {
     pub(super) is_cut_off: bool,
     /// See [`View::has_newcomer`].
     pub(super) has_newcomer: bool,
+}
+
+impl Route {
+    /// Whether the member is fit, and would get its calls through another of its URLs.
+    pub(super) fn is_spare(&self, link: &Arc<Link>) -> bool {
+        let first = self.fit.iter().find(|fit| fit.member == link.member);
+        first.is_some_and(|first| first != link)
+    }
 }
 
 /// Why the worker starts over. That fails the held writes, closes all connections and claims the
@@ -70,41 +75,7 @@ pub(super) struct View {
     /// Since when the voters that respond have all said that they have no leader.
     leaderless: Option<Instant>,
     term: u64,
-    watches: Watches,
-}
-
-#[derive(Default)]
-struct Watches {
-    link: Option<Arc<Link>>,
-    apart_since: Option<Instant>,
-    /// When they last left a member that was unfit.
-    moved: Option<Instant>,
-}
-
-impl Watches {
-    fn follow(
-        &mut self,
-        home: Option<&Arc<Link>>,
-        fit: &[Arc<Link>],
-        is_usable: impl Fn(&Arc<Link>) -> bool,
-    ) {
-        let now = Instant::now();
-        if !self.link.as_ref().is_some_and(is_usable) {
-            self.link = home.cloned();
-        }
-        self.apart_since = home
-            .filter(|home| self.link.as_ref() != Some(home))
-            .map(|_| self.apart_since.unwrap_or(now));
-        let may_move = self.moved.is_none_or(|moved| now - moved >= WATCHES_STAY);
-        if may_move && self.apart_since.is_some_and(|since| now - since >= WATCHES_FOLLOW_AFTER) {
-            let is_voluntary = self.link.as_ref().is_some_and(|link| fit.contains(link));
-            *self = Self {
-                link: home.cloned(),
-                apart_since: None,
-                moved: (!is_voluntary).then_some(now),
-            };
-        }
-    }
+    watches: Watches<Arc<Link>>,
 }
 
 impl View {
@@ -124,7 +95,7 @@ impl View {
             answered: now,
             leaderless: None,
             term: 0,
-            watches: Watches::default(),
+            watches: Watches::new(),
         }
     }
 
@@ -279,11 +250,14 @@ impl View {
         };
         let fit: Vec<Arc<Link>> = self.links().filter(is_fit).cloned().collect();
         let home = fit.iter().find(|link| Some(link.member) == home).cloned();
-        let mut watches = std::mem::take(&mut self.watches);
-        watches.follow(home.as_ref(), &fit, |link| {
-            self.is_voter(link) && self.links().any(|open| open == link)
-        });
-        self.watches = watches;
+        let is_usable =
+            |link: &Arc<Link>| self.is_voter(link) && self.links().any(|open| open == link);
+        if !self.watches.link.as_ref().is_some_and(is_usable) {
+            self.watches.link = None;
+        }
+        let is_home_preferred = home.as_ref().map(|home| home.member) == self.router.preferred();
+        let candidates = Candidates { home: home.as_ref(), is_home_preferred, fit: &fit };
+        self.watches.follow(&candidates, Instant::now());
         let is_small = self.voters() <= 2;
         let limit = if is_small { SMALL_CUT_OFF_AFTER } else { CUT_OFF_AFTER };
         // Reads also stall under an overloaded leader, and caches that list again would add to that.
