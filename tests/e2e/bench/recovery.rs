@@ -32,6 +32,23 @@ fn until_three_serve(fixture: &Fixture) {
     fixture.bed.wait_api().unwrap();
 }
 
+/// Moves the manifests of the API servers and of etcd to `/run`. The processes are killed, because
+/// a graceful stop of an API server takes 30 s.
+fn stop_control_plane(fixture: &Fixture, nodes: &[Node]) {
+    for node in nodes {
+        shell(node, &format!("mv {MANIFESTS}/kube-apiserver.yaml {MANIFESTS}/etcd.yaml /run/"));
+    }
+    for process in [Process::KubeApiserver, Process::Etcd] {
+        for node in nodes {
+            // The kubelet may have been faster.
+            let _ = faults::signal(node, process, faults::Signal::Kill);
+        }
+        fixture.until("the processes have exited", LIMIT, || {
+            nodes.iter().all(|node| faults::find(node, process).unwrap().is_empty())
+        });
+    }
+}
+
 /// As the Kubernetes documentation says: stop all API servers, restore all members, start again.
 fn restore_by_hand(fixture: &Fixture) -> f32 {
     let all = fixture.bed.options().all();
@@ -41,14 +58,7 @@ fn restore_by_hand(fixture: &Fixture) -> f32 {
     let peer = |node: &Node| format!("https://{}:2380", node.ip());
     let peers = Vec::from_iter(all.iter().map(|it| format!("{}={}", it.name, peer(it)))).join(",");
     seconds("restore by hand", || {
-        for (manifest, process) in
-            [("kube-apiserver", Process::KubeApiserver), ("etcd", Process::Etcd)]
-        {
-            all.iter().for_each(|it| shell(it, &format!("mv {MANIFESTS}/{manifest}.yaml /run/")));
-            fixture.until(&format!("{manifest} stops"), LIMIT, || {
-                all.iter().all(|node| faults::find(node, process).unwrap().is_empty())
-            });
-        }
+        stop_control_plane(fixture, &all);
         for node in &all {
             std::fs::copy(&saved, fixture.bed.layout.disk(node, "var/lib/by-hand.db")).unwrap();
             let (name, peer) = (&node.name, peer(node));
@@ -75,7 +85,7 @@ fn lose_two_nodes(fixture: &Fixture) -> (Node, Vec<Node>) {
     (last, others)
 }
 
-/// Both procedures end with a restart of the API server, whose cache may be ahead of the data.
+/// The API server's cache may be ahead of the recovered data.
 fn restart_api_server(fixture: &Fixture, node: &Node) {
     faults::signal(node, Process::KubeApiserver, faults::Signal::Kill).unwrap();
     fixture.bed.wait_api().unwrap();
@@ -85,18 +95,16 @@ fn recover_by_hand(fixture: &Fixture) -> f32 {
     let (last, _) = lose_two_nodes(fixture);
     seconds("recovery by hand", || {
         let flag = r"s/^\( *\)- etcd$/&\n\1- --force-new-cluster/";
-        shell(
-            &last,
-            &format!(
-                "sed '{flag}' {MANIFESTS}/etcd.yaml > /etc/etcd.yaml; mv /etc/etcd.yaml {MANIFESTS}/"
-            ),
+        stop_control_plane(fixture, std::slice::from_ref(&last));
+        let script = format!(
+            "sed -i '{flag}' /run/etcd.yaml
+             mv /run/etcd.yaml /run/kube-apiserver.yaml {MANIFESTS}/"
         );
-        // Without a quorum, a graceful stop has nothing to finish. etcd may have exited already.
-        let _ = faults::signal(&last, Process::Etcd, faults::Signal::Kill);
+        shell(&last, &script);
         let health = ["endpoint", "health", "--command-timeout=1s"];
         let endpoint = format!("https://{}:2379", last.ip());
         fixture.until("etcd serves", LIMIT, || fixture.bed.etcdctl(&endpoint, &health).is_ok());
-        restart_api_server(fixture, &last);
+        fixture.bed.wait_api().unwrap();
     })
 }
 
