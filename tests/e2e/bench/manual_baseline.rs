@@ -20,8 +20,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 const API_RATE: u32 = 10;
 /// Writes per second to etcd itself.
 const RATE: u32 = 1_000 - API_RATE;
-/// The settings of `by-hand.sh` that imitate a careful administrator, who adds learners together
-/// as the operator does.
+/// The settings of `by-hand.sh` that imitate a careful administrator, who adds learners together.
 const CAREFUL: [(&str, &str); 3] = [("PARALLEL", "1"), ("CAREFUL", "1"), ("WAIT_CLIENTS", "1")];
 
 /// Who performs an operation.
@@ -110,13 +109,17 @@ fn wants_timeline() -> bool {
 
 /// Runs `act` under `rate` API writes per second. Failed writes are counted for the comparison and
 /// do not fail the run.
-fn measured(fixture: &Fixture, rate: u32, act: impl FnOnce()) -> Verdict {
+fn measured(actor: Actor, fixture: &Fixture, rate: u32, act: impl FnOnce()) -> Verdict {
     let started = Timestamp::now();
     let verdict = fixture.under_witness(
         None,
         |options| {
             options.rate = rate;
             options.allow.push(Invariant::FailedWrite);
+            if actor == Actor::Manual {
+                // The operator's limit on learners beside several voters does not bind the script.
+                options.allow.push(Invariant::I5);
+            }
         },
         act,
     );
@@ -160,7 +163,7 @@ fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
             &format!("https://{}:2379", fixture.bed.options().all()[0].ip()),
             RATE,
         );
-        let verdict = measured(&fixture, API_RATE, || {
+        let verdict = measured(actor, &fixture, API_RATE, || {
             for size in [3, 5, 3, 1] {
                 let time = actor.scale(&fixture, size);
                 println!("== {actor:?}: {size} members after {:.1} s", time.as_secs_f32());
@@ -250,7 +253,7 @@ fn replace_wiped_disk<'a>(
         }
         took = actor.done_since(fixture, wiped);
     };
-    let verdict = measured(fixture, 15, || seed_data::with_flushing(fixture, replace));
+    let verdict = measured(actor, fixture, 15, || seed_data::with_flushing(fixture, replace));
     assert_eq!(fixture.members().len(), 3);
     print_result(actor, &format!("the {role}'s disk with 1 GB wiped"), took, &verdict);
     (role, took.as_secs_f64(), verdict.writes.failing_ms)
