@@ -118,6 +118,7 @@ rebuild() {
     "$OPERATOR" rebuild backup --root new --timeout 0 "$@"
 }
 
+# shellcheck disable=SC2120 # The tests that source this file pass flags.
 rebuild_node() {
     rebuild --identity "$IDENTITY" --config node.yaml "$@"
 }
