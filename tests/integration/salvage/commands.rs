@@ -292,7 +292,7 @@ fn restores_without_etcdutl(etcd: &Path) {
     first.runtime.block_on(first.client.clone().member_add([&*other.peer], as_learner)).unwrap();
     let cluster = format!("--initial-cluster=default={},other={}", program.peer, other.peer);
     let flags = ["--name=other", "--initial-cluster-state=existing", &cluster];
-    let joined = other.start(&data.with_file_name("joined"), &flags).unwrap();
+    let joined = other.join(&data.with_file_name("joined"), &flags).unwrap();
     assert!(joined.local_keys().unwrap() == first.keys(0).unwrap());
 }
 

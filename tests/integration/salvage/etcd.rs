@@ -13,7 +13,7 @@ use crate::keeper::common::port;
 
 /// An etcd that neither serves nor exits in this time hangs.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// What a member logs when its log is behind its database.
+/// What the only member logs when its log is behind its database.
 const HANGS: &str = "failed to publish local member";
 
 /// Each key with its revisions, its version, its lease and its value.
@@ -56,6 +56,21 @@ impl Program {
 
     /// Returns etcd once it serves, or else its log.
     pub fn start(&self, data: &Path, flags: &[&str]) -> Result<Etcd, String> {
+        self.start_unless(data, flags, |log| log.contains(HANGS))
+    }
+
+    /// Like `start`, for a new member of a running cluster. Applying the leader's snapshot resets the
+    /// peer connections, which can drop the member's first request. It then logs `HANGS` and retries.
+    pub fn join(&self, data: &Path, flags: &[&str]) -> Result<Etcd, String> {
+        self.start_unless(data, flags, |_log| false)
+    }
+
+    fn start_unless(
+        &self,
+        data: &Path,
+        flags: &[&str],
+        shows_hang: fn(&str) -> bool,
+    ) -> Result<Etcd, String> {
         let (log, Self { peer, url, .. }) = (data.with_extension("log"), self);
         let mut command = Command::new(self.dir.join("etcd"));
         command.arg("--data-dir").arg(data);
@@ -78,7 +93,7 @@ impl Program {
                 return Ok(etcd);
             }
             let has_ended = etcd.process.try_wait().unwrap().is_some();
-            if has_ended || text.contains(HANGS) || started.elapsed() > PATIENCE {
+            if has_ended || shows_hang(&text) || started.elapsed() > PATIENCE {
                 return Err(text);
             }
             std::thread::sleep(Duration::from_millis(10));
