@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_api::relay::{RelaySpec, RelayStatus};
-use etcd_operator_node::contract::Order;
+use etcd_operator_node::contract::{Order, StaticPod};
 use etcd_operator_relay::files::{
     Config, FORMAT, Kubeadm, Paths, State, TlsPolicy, failure_of, verdict_of,
 };
@@ -166,7 +166,7 @@ impl<'a> Relay<'a> {
     /// Its static pod manifest.
     #[must_use]
     pub fn manifest(&self) -> PathBuf {
-        self.args.static_pods().join(format!("relay-etcd-{}.yaml", self.cluster))
+        self.args.static_pods().join(StaticPod::Relay.file_name(self.cluster))
     }
 
     /// Applies the spec. `own` is the hash of the agent's binary, and `running` that of the
@@ -263,7 +263,7 @@ impl<'a> Relay<'a> {
         kubeadm::extend_pod(self, config, &mut spec);
         static_pods::encode(&Pod {
             metadata: ObjectMeta {
-                name: Some(format!("relay-etcd-{}", self.cluster)),
+                name: Some(StaticPod::Relay.name(self.cluster)),
                 namespace: Some(self.args.namespace.clone()),
                 uid: Some(static_pods::uid(&format!("relay {image} {dir}"), &self.args.node_name)),
                 labels: Some([(CLUSTER_LABEL.to_owned(), self.cluster.to_owned())].into()),

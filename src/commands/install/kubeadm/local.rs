@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_command::output::{errln, say};
-use etcd_operator_node::contract::{Paths, State};
+use etcd_operator_node::contract::{Paths, State, StaticPod};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
 use tokio::net::TcpStream;
@@ -25,16 +25,6 @@ const OPEN_FOR: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(250);
 const DEFAULT_CLUSTER: &str = "kube-etcd";
 const DEFAULT_NAMESPACE: &str = "kube-system";
-/// All static pods that an agent writes, each as `<pod>-<cluster>.yaml`.
-const STATIC_PODS: [&str; 7] = [
-    "etcd",
-    "relay-etcd",
-    "rehearsal-etcd",
-    "expiry-etcd",
-    "keys-etcd",
-    "drill-etcd",
-    "proof-etcd",
-];
 
 /// Where the node has the cluster's files.
 #[derive(Args, Debug)]
@@ -93,8 +83,8 @@ impl LocalArgs {
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
         let manifest = Manifest::read(&file).map_err(of_manifest)?;
         let manifest = manifest.ok_or_else(|| LocalError::Missing(file.clone()))?;
-        let pods = STATIC_PODS
-            .map(|pod| self.static_pod_path.join(format!("{pod}-{}.yaml", self.cluster)));
+        let pods =
+            StaticPod::ALL.map(|pod| self.static_pod_path.join(pod.file_name(&self.cluster)));
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
             say!("kubeadm's own pod runs etcd on this node already.");
             return Ok(());

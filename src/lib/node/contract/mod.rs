@@ -12,6 +12,7 @@ mod paths;
 mod recovery;
 mod reports;
 mod state;
+mod static_pod;
 mod takeover;
 
 pub use order::{
@@ -25,6 +26,7 @@ pub use state::{
     DrainState, DrainStep, Identity, InheritedEtcd, KEEPER_POD, KubeadmState, NOT_DRAINED,
     RequiredIndex, State, Upgrade, UpgradeStep,
 };
+pub use static_pod::StaticPod;
 pub use takeover::Takeover;
 
 /// The format of the order, the state and the recovery request that this release writes and reads.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use etcd_operator_api::keys::KeysRequest;
+use etcd_operator_node::contract::StaticPod;
 use k8s_openapi::api::core::v1::{HostPathVolumeSource, Pod, Volume, VolumeMount};
 
 use crate::context::MemberContext;
@@ -21,7 +22,7 @@ pub(super) fn dir(context: &MemberContext) -> PathBuf {
 }
 
 pub(super) fn name(context: &MemberContext) -> String {
-    format!("keys-etcd-{}", context.cluster())
+    StaticPod::Keys.name(context.cluster())
 }
 
 pub(super) fn manifest(context: &MemberContext) -> PathBuf {

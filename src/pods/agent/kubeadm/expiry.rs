@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use etcd_operator_api::member::KubeadmStatus;
 use etcd_operator_client::{clock, process};
-use etcd_operator_node::contract::Paths;
+use etcd_operator_node::contract::{Paths, StaticPod};
 use etcd_operator_node::kubeadm::expiry::{KUBECONFIG_DIR, certificates_dir, read_all};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
@@ -147,7 +147,7 @@ fn pod(args: &AgentArgs, cluster: &str, image: &str, certificates: &Path) -> Pod
 }
 
 fn pod_name(cluster: &str) -> String {
-    format!("expiry-etcd-{cluster}")
+    StaticPod::Expiry.name(cluster)
 }
 
 fn pod_file(args: &AgentArgs, cluster: &str) -> PathBuf {

@@ -2,7 +2,7 @@
 //! nothing. The kubelet pulls the image for that pod, and keeps it as long as the pod exists.
 
 use etcd_operator_api::member::ProofStatus;
-use etcd_operator_node::contract::ImageCheck;
+use etcd_operator_node::contract::{ImageCheck, StaticPod};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::args::AgentArgs;
@@ -13,7 +13,7 @@ use crate::validate::allow_image;
 
 /// Starts the check of `image`, or removes the pod and its result if there is none to check.
 pub(crate) fn apply(args: &AgentArgs, cluster: &str, image: Option<&str>) -> Result<(), Problem> {
-    let manifest = args.static_pods().join(format!("proof-etcd-{cluster}.yaml"));
+    let manifest = args.static_pods().join(StaticPod::ImageCheck.file_name(cluster));
     let image = image.filter(|image| check_allowed(args, image).is_ok());
     let pod = image.map(|image| pod(args, cluster, image));
     if helper_pod::apply(&manifest, &args.paths(cluster).image_check(), pod.as_ref())? {
@@ -53,7 +53,14 @@ pub(crate) fn check_allowed(args: &AgentArgs, image: &str) -> Result<(), Problem
 fn pod(args: &AgentArgs, cluster: &str, image: &str) -> Pod {
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
     let flags = ["prove", "--dir", &dir, "--etcd", ETCD, "--image", image];
-    helper_pod::pod(args, cluster, &format!("proof-etcd-{cluster}"), image, "bin/keeper", &flags)
+    helper_pod::pod(
+        args,
+        cluster,
+        &StaticPod::ImageCheck.name(cluster),
+        image,
+        "bin/keeper",
+        &flags,
+    )
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
 use etcd_operator_api::member::{PodStatus, RunSpec, Seat};
-use etcd_operator_node::contract::Paths;
+use etcd_operator_node::contract::{Paths, StaticPod};
 
 pub(crate) use self::template::Manifest;
 use self::template::{Inputs, digest, parse, render};
@@ -153,12 +153,12 @@ pub(super) fn write(args: &AgentArgs, cluster: &str, text: &str) -> Result<bool,
 }
 
 fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
-    args.static_pods().join(format!("etcd-{cluster}.yaml"))
+    args.static_pods().join(StaticPod::Member.file_name(cluster))
 }
 
 /// Fails if another file defines the member's pod too.
 pub(crate) fn check_no_copy(args: &AgentArgs, cluster: &str) -> Result<(), Problem> {
-    let name = format!("etcd-{cluster}");
+    let name = StaticPod::Member.name(cluster);
     static_pods::check_no_copy(&path(args, cluster), Some(&args.namespace), &name)
 }
 

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use etcd_operator_api::member::{DrillReport, DrillRequest, Seat};
-use etcd_operator_node::contract::DrillReport as DrillResult;
+use etcd_operator_node::contract::{DrillReport as DrillResult, StaticPod};
 
 use super::error::TaskError;
 use super::unpack::PackedBackup;
@@ -78,7 +78,7 @@ async fn unpack(context: MemberContext, request: DrillRequest) -> Result<Option<
 }
 
 fn pod_name(cluster: &str) -> String {
-    format!("drill-etcd-{cluster}")
+    StaticPod::Drill.name(cluster)
 }
 
 fn manifest(context: &MemberContext) -> PathBuf {

@@ -9,7 +9,7 @@ mod client;
 use std::path::{Path, PathBuf};
 
 pub use client::{RehearsalArgs, rehearse};
-use etcd_operator_node::contract::Paths;
+use etcd_operator_node::contract::{Paths, StaticPod};
 use etcd_operator_node::kubeadm::Member;
 use k8s_openapi::api::core::v1::{Pod, Volume, VolumeMount};
 use serde::{Deserialize, Serialize};
@@ -40,7 +40,7 @@ fn report_file(paths: &Paths) -> PathBuf {
 }
 
 fn pod_name(cluster: &str) -> String {
-    format!("rehearsal-etcd-{cluster}")
+    StaticPod::Rehearsal.name(cluster)
 }
 
 /// Starts the rehearsal for this member, or removes the pod and its report if there is none.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::{Pod, is_zero};
-use etcd_operator_node::contract::{KEEPER_POD, Paths};
+use etcd_operator_node::contract::{KEEPER_POD, Paths, StaticPod};
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, HTTPGetAction, Pod as RenderedPod, PodSpec, Probe, ResourceRequirements,
 };
@@ -99,7 +99,7 @@ pub(super) fn render(
         annotations.insert(TEMPLATE_ANNOTATION.into(), inputs.template.to_string());
     }
     let metadata = ObjectMeta {
-        name: Some(format!("etcd-{}", inputs.cluster)),
+        name: Some(StaticPod::Member.name(inputs.cluster)),
         namespace: Some(inputs.namespace.into()),
         uid: Some(uid(digest, seed)),
         labels: Some(labels),
