@@ -279,7 +279,8 @@ impl Upstream {
         let _ = self.late.subscribe().wait_for(|count| *count > 0).await;
     }
 
-    /// The response to a write names the home's term, so the home need not be asked for it.
+    /// Records what the response to a write shows: that the member serves, its revision and its term.
+    /// A recent write through the home thus replaces a probe of the home.
     fn note_write(&self, link: &Arc<Link>, response: &Bytes, latency: Duration) {
         link.note_served();
         let Some(AnyResponse { header: Some(header) }) = frame::decode(response) else { return };
