@@ -1,6 +1,7 @@
 //! A node from outside: start, power cut, wipe, commands inside.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -178,7 +179,14 @@ fn clean_up(node: &Node) -> Result<()> {
     Ok(())
 }
 
-/// A command inside a node.
+/// Whether this init is still mounting its node's file system. A process that has ended is not.
+fn has_root_of_host(pid: i32) -> bool {
+    let device = |path: &str| fs::metadata(path).ok().map(|metadata| metadata.dev());
+    device(&format!("/proc/{pid}/root")) == device("/")
+}
+
+/// A command inside a node. Waits until a node that is booting has its own root, because the command
+/// would otherwise act on the host's files.
 ///
 /// # Errors
 /// If the node is off.
@@ -186,6 +194,12 @@ pub fn inside(node: &Node) -> Result<Command> {
     let pid = init_pid(node).ok_or_else(|| {
         Error::State(format!("node {} is off: bed start {}", node.name, node.name))
     })?;
+    if has_root_of_host(pid) {
+        let what = format!("the file system of {}", node.name);
+        wait_for(&what, Duration::from_secs(120), "the node's var/log/init.log", || {
+            if has_root_of_host(pid) { Err("not mounted yet".to_owned()) } else { Ok(()) }
+        })?;
+    }
     let mut command = Command::new("nsenter");
     command.arg(format!("--target={pid}"));
     // --root and --wd without a value: the init's, not the host's.

@@ -52,7 +52,11 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
     bed.power_cut(&nodes).unwrap();
     assert!(bed.status().unwrap().nodes.iter().all(|n| !n.on));
     let since = etcd_operator_bed::now();
-    bed.start(&nodes).unwrap();
+    for booting in &nodes {
+        bed.start(std::slice::from_ref(booting)).unwrap();
+        let host_name = node::exec(booting, &["cat", "/etc/hostname"]).unwrap();
+        assert_eq!(host_name.trim(), booting.name, "a command saw the host's files");
+    }
     let took = bed.wait_api().unwrap();
     println!("/readyz {:.1} s after all nodes were switched on again", took.as_secs_f32());
     bed.wait_nodes_ready(&nodes, Some(&since)).unwrap();
