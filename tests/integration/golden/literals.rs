@@ -8,6 +8,7 @@ use std::str::FromStr;
 
 use etcd_operator_api::condition::ConditionType;
 use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_node::contract::StaticPod;
 use etcd_operator_types::{
     AdoptionPhase, ClusterPhase, DefaultBackupPhase, KeeperPhase, PivotPhase, RestorePhase,
 };
@@ -85,7 +86,18 @@ fn released_names_still_exist() {
     add_variants::<RestorePhase>(&mut facts, "restore-phase");
     KeeperPhase::VARIANTS.iter().for_each(|phase| facts.add(format!("keeper-phase {phase}")));
     ERROR_KINDS.iter().for_each(|kind| facts.add(format!("metric-label-code {}", kind.as_str())));
+    add_static_pods(&mut facts, "node-file");
+    add_static_pods(&mut facts, "object-name");
     facts.assert_compatible("literals");
+}
+
+/// Adds the released names of a kind that a static pod or its manifest has. `{}` is the cluster.
+fn add_static_pods(facts: &mut Facts, kind: &str) {
+    let released = released_names(kind);
+    let names = StaticPod::ALL.into_iter().flat_map(|pod| [pod.name("{}"), pod.file_name("{}")]);
+    for name in names.filter(|name| released.contains(name)) {
+        facts.add(format!("{kind} {name}"));
+    }
 }
 
 /// Adds the released names of a kind as the enum `T` writes them after parsing them.
