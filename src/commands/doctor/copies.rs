@@ -5,6 +5,7 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_node::contract::StaticPod;
 use etcd_operator_node::control_plane::manifests;
 use etcd_operator_plan::diagnosis::ManifestCopy;
 use k8s_openapi::api::core::v1::Pod;
@@ -17,7 +18,7 @@ pub(crate) fn on_machine(machine: &Machine) -> Vec<ManifestCopy> {
     copies.extend(of_pod(machine, "kube-system", "kube-apiserver"));
     for cluster in machine.clusters() {
         let namespace = cluster.dir.parent().map(file_name).unwrap_or_default();
-        let pod = format!("etcd-{}", file_name(&cluster.dir));
+        let pod = StaticPod::Member.name(&file_name(&cluster.dir));
         copies.extend(of_pod(machine, &namespace, &pod));
     }
     copies

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use etcd_operator_etcd::log::MAX_MESSAGE;
+use etcd_operator_node::contract::StaticPod;
 use etcd_operator_types::Timestamp;
 use serde_json::Value;
 
@@ -25,7 +26,8 @@ pub(crate) fn tail(machine: &Machine, local: &Local) -> String {
     let found = own.or_else(|| match &local.runner {
         Runner::Kubelet(manifest) => of_pod(machine, &machine.pod_in(manifest).ok()??),
         Runner::Keeper(dir) => {
-            of_container(machine, &format!("etcd-{}", dir.file_name()?.display()), "etcd")
+            let cluster = dir.file_name()?.to_string_lossy();
+            of_container(machine, &StaticPod::Member.name(&cluster), "etcd")
         }
         Runner::Unit(name) => journal(machine, name),
         Runner::Other => None,

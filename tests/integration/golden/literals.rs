@@ -94,7 +94,7 @@ fn released_names_still_exist() {
 /// Adds the released names of a kind that a static pod or its manifest has. `{}` is the cluster.
 fn add_static_pods(facts: &mut Facts, kind: &str) {
     let released = released_names(kind);
-    let names = StaticPod::ALL.into_iter().flat_map(|pod| [pod.name("{}"), pod.file_name("{}")]);
+    let names = StaticPod::VARIANTS.iter().flat_map(|pod| [pod.name("{}"), pod.file_name("{}")]);
     for name in names.filter(|name| released.contains(name)) {
         facts.add(format!("{kind} {name}"));
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
-use etcd_operator_node::contract::{Order, Paths};
+use etcd_operator_node::contract::{Order, Paths, StaticPod};
 use etcd_operator_node::control_plane::{Process, Processes, network};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{Arguments, Manifest};
@@ -91,7 +91,8 @@ impl Machine {
         let on_machine =
             |path: &Path| Some(Path::new("/").join(path.strip_prefix(&self.root).ok()?));
         // The keeper's pod knows where the data is, if that is not the default.
-        let pod = self.static_pod(&format!("etcd-{}.yaml", paths.dir.file_name()?.display()));
+        let cluster = paths.dir.file_name()?.to_string_lossy();
+        let pod = self.static_pod(&StaticPod::Member.file_name(&cluster));
         let data = pod.ok().flatten().and_then(|pod| pod.get("data")).map(PathBuf::from);
         let machine_paths =
             Paths::of(on_machine(&paths.dir)?, data.or_else(|| on_machine(&paths.data))?);

@@ -10,6 +10,7 @@ use etcd_operator_command::output::{errln, say};
 use etcd_operator_node::contract::{Paths, State, StaticPod};
 use etcd_operator_node::files;
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError};
+use strum::VariantArray as _;
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -83,8 +84,10 @@ impl LocalArgs {
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
         let manifest = Manifest::read(&file).map_err(of_manifest)?;
         let manifest = manifest.ok_or_else(|| LocalError::Missing(file.clone()))?;
-        let pods =
-            StaticPod::ALL.map(|pod| self.static_pod_path.join(pod.file_name(&self.cluster)));
+        let pods: Vec<PathBuf> = StaticPod::VARIANTS
+            .iter()
+            .map(|pod| self.static_pod_path.join(pod.file_name(&self.cluster)))
+            .collect();
         if !manifest.is_stand_in() && !pods.iter().any(|pod| pod.exists()) {
             say!("kubeadm's own pod runs etcd on this node already.");
             return Ok(());

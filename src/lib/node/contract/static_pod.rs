@@ -1,7 +1,7 @@
 //! The names of the static pods that an agent writes, and that `release --local` removes.
 
 /// A kind of static pod. A node has at most one of each for a cluster.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub enum StaticPod {
     /// Runs the keeper and etcd.
     Member,
@@ -20,17 +20,6 @@ pub enum StaticPod {
 }
 
 impl StaticPod {
-    /// Every kind.
-    pub const ALL: [Self; 7] = [
-        Self::Member,
-        Self::Relay,
-        Self::Rehearsal,
-        Self::Expiry,
-        Self::Keys,
-        Self::Drill,
-        Self::ImageCheck,
-    ];
-
     /// The name in the manifest. The kubelet appends the node's name.
     #[must_use]
     pub fn name(self, cluster: &str) -> String {

@@ -103,7 +103,7 @@ pub(super) fn add_to_status(args: &AgentArgs, cluster: &str, status: &mut Kubead
     if age(&pod_file(args, cluster), now).is_some_and(|age| age > POD_TIMEOUT)
         && age(&report_file(&paths), now).is_none_or(|age| age > POD_TIMEOUT)
     {
-        let pod = format!("{}-{}", pod_name(cluster), args.node_name);
+        let pod = format!("{}-{}", StaticPod::Expiry.name(cluster), args.node_name);
         errors.push(format!("pod {pod} does not report their dates; see its events and its log"));
     }
     status.certificates_expire_at = expires_at;
@@ -134,7 +134,14 @@ fn pod(args: &AgentArgs, cluster: &str, image: &str, certificates: &Path) -> Pod
     let report = format!("--report={}", report_file(&args.node_paths(cluster)).display());
     let source = format!("--certificates-dir={}", certificates.display());
     let flags = ["read-expiry", report.as_str(), source.as_str()];
-    let mut pod = helper_pod::pod(args, cluster, &pod_name(cluster), image, "bin/relay", &flags);
+    let mut pod = helper_pod::pod(
+        args,
+        cluster,
+        &StaticPod::Expiry.name(cluster),
+        image,
+        "bin/relay",
+        &flags,
+    );
     let spec = pod.spec.get_or_insert_default();
     // Each helper pod has the directories of etcd's certificates, and no path may be mounted twice.
     let mut mounted = linked_directories(&args.paths(cluster));
@@ -146,12 +153,8 @@ fn pod(args: &AgentArgs, cluster: &str, image: &str, certificates: &Path) -> Pod
     pod
 }
 
-fn pod_name(cluster: &str) -> String {
-    StaticPod::Expiry.name(cluster)
-}
-
 fn pod_file(args: &AgentArgs, cluster: &str) -> PathBuf {
-    args.static_pods().join(format!("{}.yaml", pod_name(cluster)))
+    args.static_pods().join(StaticPod::Expiry.file_name(cluster))
 }
 
 fn report_file(paths: &Paths) -> PathBuf {

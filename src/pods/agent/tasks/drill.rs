@@ -77,12 +77,8 @@ async fn unpack(context: MemberContext, request: DrillRequest) -> Result<Option<
     Ok(compared)
 }
 
-fn pod_name(cluster: &str) -> String {
-    StaticPod::Drill.name(cluster)
-}
-
 fn manifest(context: &MemberContext) -> PathBuf {
-    context.args().static_pods().join(format!("{}.yaml", pod_name(context.cluster())))
+    context.args().static_pods().join(StaticPod::Drill.file_name(context.cluster()))
 }
 
 fn has_timed_out(snapshot: &Path) -> bool {
@@ -119,7 +115,14 @@ fn start_pod(context: &MemberContext, id: &str, image: &str) -> Result<(), Probl
     }
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
     let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", id, "--ip", &ip.to_string()];
-    let pod = helper_pod::pod(args, cluster, &pod_name(cluster), image, "drill/keeper", &flags);
+    let pod = helper_pod::pod(
+        args,
+        cluster,
+        &StaticPod::Drill.name(cluster),
+        image,
+        "drill/keeper",
+        &flags,
+    );
     let text = static_pods::encode(&pod)?;
     if files::write_if_changed(&manifest(context), text.as_bytes(), files::SECRET)? {
         tracing::info!(%cluster, id, "starting a restore test");

@@ -9,6 +9,7 @@ use std::net::IpAddr;
 
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_backup::datastore::current_values;
+use etcd_operator_node::contract::StaticPod;
 use etcd_operator_types::names::LEASE;
 
 use crate::rebuild::error::Result;
@@ -49,7 +50,7 @@ impl Lost {
         lost.add_pods(objects)?;
         // The operator's static pods are named `etcd-CLUSTER` and `PURPOSE-etcd-CLUSTER`.
         for cluster in objects.custom("etcdclusters")?.values() {
-            let own = format!("etcd-{}", text(cluster, "/metadata/name"));
+            let own = StaticPod::Member.name(text(cluster, "/metadata/name"));
             lost.static_pods.retain(|pod| !pod.ends_with(&own));
         }
         lost.add_leases(objects, datastore)?;

@@ -39,17 +39,13 @@ fn report_file(paths: &Paths) -> PathBuf {
     agent_dir(paths).join("rehearsal.json")
 }
 
-fn pod_name(cluster: &str) -> String {
-    StaticPod::Rehearsal.name(cluster)
-}
-
 /// Starts the rehearsal for this member, or removes the pod and its report if there is none.
 pub(super) fn apply(
     args: &AgentArgs,
     cluster: &str,
     found: Option<&KubeadmEtcd>,
 ) -> Result<(), Problem> {
-    let manifest = args.static_pods().join(format!("{}.yaml", pod_name(cluster)));
+    let manifest = args.static_pods().join(StaticPod::Rehearsal.file_name(cluster));
     let report = report_file(&args.paths(cluster));
     // If the pod cannot be built, the previous one is removed.
     let pod = found.map(|found| pod(args, cluster, found)).transpose();
@@ -91,7 +87,7 @@ fn pod(args: &AgentArgs, cluster: &str, found: &KubeadmEtcd) -> Result<Pod, ApiS
     }
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     // The pod runs the relay's binary, which is upgraded to the agent's before any takeover.
-    let name = pod_name(cluster);
+    let name = StaticPod::Rehearsal.name(cluster);
     let image = found.manifest.image();
     let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();
