@@ -75,6 +75,12 @@ impl EtcdError {
         TLS_FAILURES.iter().any(|failure| text.contains(failure))
     }
 
+    /// Whether a linearizable read failed because a new leader was elected while it waited.
+    #[must_use]
+    pub fn is_leader_change(&self) -> bool {
+        self.to_string().contains("etcdserver: leader changed")
+    }
+
     /// Whether etcd rejected a downgrade request because of its current state: another client has
     /// already made the same request, or the cluster's version is still changing.
     #[must_use]

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client;
-use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{Answer, Contact, Etcd, Facts, Listing, Member, Role};
 use etcd_operator_types::MemberId;
@@ -21,6 +21,9 @@ use crate::access::is_rejection;
 use crate::local::{Local, Machine};
 use crate::peers::{self, Peer, Target};
 use crate::sample::{self, Watched};
+
+/// How many rounds of calls an observation makes if an election interrupts each of them.
+const MAX_ROUNDS: u32 = 3;
 
 /// The client URLs that were tried, and their results.
 struct Attempts<'a> {
@@ -45,11 +48,21 @@ impl Cluster {
             })
         });
         let urls = self.urls_to_try(&known, machine);
-        let (mut list, (watched, mut failures), peers) = tokio::join!(
-            self.list(&urls, known.members.len()),
-            self.watch(&urls, window),
-            self.ask_peers(local, &known.members)
-        );
+        let mut round: u32 = 1;
+        let (mut list, (watched, mut failures), peers) = loop {
+            let (list, samples, peers) = tokio::join!(
+                self.list(&urls, known.members.len()),
+                self.watch(&urls, window.clone()),
+                self.ask_peers(local, &known.members)
+            );
+            // An election fails the waiting read although there is a quorum. The samples are
+            // repeated too, because they may show members without a leader.
+            let is_interrupted = list.as_ref().is_err_and(EtcdError::is_leader_change);
+            if !is_interrupted || round == MAX_ROUNDS {
+                break (list, samples, peers);
+            }
+            round += 1;
+        };
 
         let mut facts = Facts { now: clock::now(), cluster: self.id, ..Facts::default() };
         facts.contacts = self.contacts(&watched, &failures, machine).await;
