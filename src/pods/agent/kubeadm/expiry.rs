@@ -134,14 +134,8 @@ fn pod(args: &AgentArgs, cluster: &str, image: &str, certificates: &Path) -> Pod
     let report = format!("--report={}", report_file(&args.node_paths(cluster)).display());
     let source = format!("--certificates-dir={}", certificates.display());
     let flags = ["read-expiry", report.as_str(), source.as_str()];
-    let mut pod = helper_pod::pod(
-        args,
-        cluster,
-        &StaticPod::Expiry.name(cluster),
-        image,
-        "bin/relay",
-        &flags,
-    );
+    let name = StaticPod::Expiry.name(cluster);
+    let mut pod = helper_pod::pod(args, cluster, &name, image, "bin/relay", &flags);
     let spec = pod.spec.get_or_insert_default();
     // Each helper pod has the directories of etcd's certificates, and no path may be mounted twice.
     let mut mounted = linked_directories(&args.paths(cluster));

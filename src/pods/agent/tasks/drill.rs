@@ -115,14 +115,8 @@ fn start_pod(context: &MemberContext, id: &str, image: &str) -> Result<(), Probl
     }
     let dir = args.node_paths(cluster).dir.to_string_lossy().into_owned();
     let flags = ["drill", "--dir", &dir, "--etcd", ETCD, "--id", id, "--ip", &ip.to_string()];
-    let pod = helper_pod::pod(
-        args,
-        cluster,
-        &StaticPod::Drill.name(cluster),
-        image,
-        "drill/keeper",
-        &flags,
-    );
+    let name = StaticPod::Drill.name(cluster);
+    let pod = helper_pod::pod(args, cluster, &name, image, "drill/keeper", &flags);
     let text = static_pods::encode(&pod)?;
     if files::write_if_changed(&manifest(context), text.as_bytes(), files::SECRET)? {
         tracing::info!(%cluster, id, "starting a restore test");
