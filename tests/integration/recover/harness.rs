@@ -124,7 +124,8 @@ pub fn write_keys(bed: &Bed, node: &Node, numbers: Range<u32>) {
     until_stored(bed, node);
 }
 
-fn until_stored(bed: &Bed, node: &Node) {
+/// Waits until the node's database has every acknowledged write.
+pub fn until_stored(bed: &Bed, node: &Node) {
     let revision = bed.etcdctl(&node.client(), &["get", "none"])["header"]["revision"].as_i64();
     until("the database has every write", || {
         Db::open(&database(node)).and_then(|mut db| db.revision()).ok() >= revision

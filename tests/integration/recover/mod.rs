@@ -3,7 +3,7 @@
 mod control_plane;
 mod dead_ends;
 mod guided;
-mod harness;
+pub mod harness;
 mod inspect;
 mod on_node;
 mod refusals;

@@ -12,7 +12,7 @@ use etcd_operator_node::{ARCHIVE_LIMIT, clock};
 use etcd_operator_pki::{is_due, names};
 use etcd_operator_types::KeeperPhase;
 
-use super::harness::recover;
+use super::harness::{recover, until_stored};
 use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
 
 fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
@@ -57,6 +57,7 @@ fn members_with_expired_certificates_recover_with_their_data() {
     store_secret(&secret(&pki::Ca::new().key));
     store_secret(&secret(&bed.ca.key));
     bed.etcdctl(&nodes[0].client(), &["put", "key", "acknowledged"]);
+    nodes.iter().for_each(|node| until_stored(&bed, node));
     nodes.iter_mut().for_each(Node::power_off);
     for node in &mut nodes {
         bed.ca.expire(&node.paths.pki());

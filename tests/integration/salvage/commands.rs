@@ -253,10 +253,11 @@ fn authentication_stays_on_and_a_denied_write_is_not_replayed() {
         app.put("app/1", "1", None).await.unwrap();
         app.put("secret", "denied", None).await.unwrap_err();
         app.put("app/2", "2", None).await.unwrap();
-        // A compaction commits.
-        app.compact(2, Some(etcd_client::CompactionOptions::new().with_physical())).await.ok();
+        // A defragmentation commits the database.
+        let options = etcd_client::ConnectOptions::new().with_user("root", "secret");
+        let mut root = etcd_client::Client::connect([&program.url], Some(options)).await.unwrap();
+        root.defragment().await.unwrap();
     });
-    std::thread::sleep(std::time::Duration::from_millis(300));
     drop(etcd);
     let report = salvage(&Input::of(&data), None, &out).unwrap();
     assert!(report.complete && report.keys == 2, "{report}");
