@@ -15,6 +15,7 @@ mod backup;
 mod chains;
 mod docs;
 mod doctor;
+mod elections;
 mod external;
 mod golden;
 mod history;

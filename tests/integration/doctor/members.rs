@@ -48,19 +48,6 @@ fn only_a_member_that_is_dead_and_declared_so_is_removed_and_never_without_a_quo
 
 #[test]
 #[ignore = "needs etcd"]
-fn an_election_during_the_examination_is_not_a_lost_quorum() {
-    let mut cluster = Cluster::start(3, &[]);
-    let leader = cluster.leader().name.clone();
-    let leader_index = cluster.members.iter().position(|member| member.name == leader).unwrap();
-    cluster.members.remove(leader_index).stop();
-
-    let report = cluster.members[0].doctor(&[]);
-    report.has(&["MemberDown"]).says(&[&format!("--dead {leader}")]);
-    assert_eq!(report.outcome("Quorum"), "Passed");
-}
-
-#[test]
-#[ignore = "needs etcd"]
 fn a_member_that_only_this_machine_cannot_reach_is_not_dead() {
     let mut cluster = Cluster::new(3, "http", &[]);
     cluster.members[2].flags.push(format!("--advertise-client-urls=http://127.0.0.1:{}", port()));

@@ -16,8 +16,7 @@ use crate::sample::Watched;
 
 impl Cluster {
     /// The first list that a member with a quorum returns. `known` is the number of members that were
-    /// discovered. The error is a rejection or a leader change if there is one, and otherwise the
-    /// first to arrive.
+    /// discovered. The error is a rejection if there is one, and otherwise the first to arrive.
     pub(super) async fn list(&self, urls: &[String], known: usize) -> Result<Members, EtcdError> {
         let reported = RefCell::new(None::<EtcdError>);
         let ask = async |url: &String| {
@@ -26,7 +25,7 @@ impl Cluster {
             self.list_at(url, expected_size).await.map_err(|error| {
                 let is_about_credentials =
                     is_rejection(&error) || error.kind() == ErrorKind::Denied;
-                if is_about_credentials || error.is_leader_change() || reported.borrow().is_none() {
+                if is_about_credentials || reported.borrow().is_none() {
                     reported.replace(Some(error));
                 }
             })

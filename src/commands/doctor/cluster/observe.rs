@@ -1,4 +1,4 @@
-//! Turns one round of calls into the facts about the members.
+//! Turns a round of calls into the facts about the members.
 //!
 //! A member that does not respond to this command may still serve its peers. So each listed member is
 //! described from three sides: its client URLs, its peer URL, and the other members' metrics.
@@ -12,7 +12,7 @@ use etcd_operator_etcd::client;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{Answer, Contact, Etcd, Facts, Listing, Member, Role};
-use etcd_operator_types::MemberId;
+use etcd_operator_types::{MemberId, quorum_of};
 use futures::future::join_all;
 
 use super::connections::{Cluster, LocalMember, brief, cause};
@@ -22,7 +22,7 @@ use crate::local::{Local, Machine};
 use crate::peers::{self, Peer, Target};
 use crate::sample::{self, Watched};
 
-/// How many rounds of calls an observation makes if an election interrupts each of them.
+/// How many rounds of calls an observation makes while the members may be electing a leader.
 const MAX_ROUNDS: u32 = 3;
 
 /// The client URLs that were tried, and their results.
@@ -49,17 +49,18 @@ impl Cluster {
         });
         let urls = self.urls_to_try(&known, machine);
         let mut round: u32 = 1;
-        let (mut list, (watched, mut failures), peers) = loop {
-            let (list, samples, peers) = tokio::join!(
+        // The samples are repeated with the read, because they too may be from an election.
+        let (mut list, watched, mut failures, peers) = loop {
+            let (list, (watched, failures), peers) = tokio::join!(
                 self.list(&urls, known.members.len()),
                 self.watch(&urls, window.clone()),
                 self.ask_peers(local, &known.members)
             );
-            // An election fails the waiting read although there is a quorum. The samples are
-            // repeated too, because they may show members without a leader.
-            let is_interrupted = list.as_ref().is_err_and(EtcdError::is_leader_change);
-            if !is_interrupted || round == MAX_ROUNDS {
-                break (list, samples, peers);
+            let may_be_electing = list
+                .as_ref()
+                .is_err_and(|error| self.may_be_electing(error, &watched, &known.members));
+            if !may_be_electing || round == MAX_ROUNDS {
+                break (list, watched, failures, peers);
             }
             round += 1;
         };
@@ -95,6 +96,17 @@ impl Cluster {
         let lookup = self.add_operator(&mut facts, &responding).await;
         self.unknown_owner = lookup.err().map(|error| brief(&error));
         facts
+    }
+
+    /// Whether an election may have failed the read: enough members for a quorum have responded.
+    fn may_be_electing(
+        &self,
+        error: &EtcdError,
+        watched: &[Watched],
+        known: &[client::Member],
+    ) -> bool {
+        let voters = known.iter().filter(|member| !member.is_learner).count();
+        error.kind() != ErrorKind::Denied && self.one_per_member(watched).len() >= quorum_of(voters)
     }
 
     /// Calls each member's first peer URL. Only a member's machine has the certificate for that.

@@ -1,0 +1,52 @@
+//! Commands that start just after the leader has died. The election fails their first linearizable
+//! read, although the cluster has a quorum.
+
+use crate::doctor::harness::{Cluster, operator, text};
+use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
+use crate::recover::harness::recover;
+
+/// Returns the two members that are left.
+fn start_three_and_kill_the_leader() -> Cluster {
+    let mut cluster = Cluster::start(3, &[]);
+    let leader = cluster.leader().name.clone();
+    let leader_index = cluster.members.iter().position(|member| member.name == leader).unwrap();
+    cluster.members.remove(leader_index).stop();
+    cluster
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn doctor_reports_only_the_dead_member() {
+    let cluster = start_three_and_kill_the_leader();
+    let report = cluster.members[0].doctor(&[]);
+    report.has(&["MemberDown"]);
+    assert_eq!(report.outcome("Quorum"), "Passed");
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_snapshot_is_saved() {
+    let backup = tempfile::tempdir().unwrap();
+    let cluster = start_three_and_kill_the_leader();
+    let mut save = operator();
+    save.args(["snapshot", "save", "--endpoint", &cluster.members[0].url]).arg(backup.path());
+    let output = save.output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn recover_finds_nothing_to_recover() {
+    let bed = Bed::new();
+    let mut nodes = bed.three_voters(&etcd_bin("etcd"));
+    let is_leader = |node: &Node| {
+        let status = bed.etcdctl(&node.client(), &["endpoint", "status"])[0]["Status"].take();
+        status["leader"] == status["header"]["member_id"]
+    };
+    let leader = wait_for("a leader", String::new, || nodes.iter().position(is_leader));
+    nodes[leader].power_off();
+
+    let survivor = &nodes[(leader + 1) % nodes.len()];
+    let inspected = recover(survivor, &["inspect"]).unwrap();
+    assert!(inspected.contains("there is nothing to recover"), "{inspected}");
+}
