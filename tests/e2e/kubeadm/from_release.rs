@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
-use etcd_operator_bed::layout::OPERATOR_IMAGE;
+use etcd_operator_bed::layout::{API_PORT, OPERATOR_IMAGE};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
@@ -94,11 +94,7 @@ fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     assert_eq!(open_files.unwrap().split_whitespace().next(), Some("1024"));
     upgrade(&fixture, || install_today(&fixture));
 
-    let crds: Vec<Value> = (0..CRDS).map(crd).collect();
-    let file = fixture.bed.layout.shared().join("crds.json");
-    let list = json!({"apiVersion": "v1", "kind": "List", "items": crds});
-    std::fs::write(&file, list.to_string()).unwrap();
-    kubectl(&fixture, &["create", "--validate=false", "-f", file.to_str().unwrap()]);
+    create_crds(&fixture);
     assert_all_are_served(&fixture);
 
     fixture.bed.load_another_build().unwrap();
@@ -159,6 +155,18 @@ fn upgrade(fixture: &Fixture, install: impl FnOnce()) {
     // A member whose pod counts as outdated would be restarted later.
     fixture.until_adopted(nodes.len(), LIMIT);
     assert_eq!(lasting(), before);
+}
+
+/// Sends the requests to the API server directly. On two cores its `/readyz` stalls for seconds
+/// while it opens hundreds of new resources, also without the operator. The load balancer would
+/// then close all connections.
+fn create_crds(fixture: &Fixture) {
+    let crds: Vec<Value> = (0..CRDS).map(crd).collect();
+    let file = fixture.bed.layout.shared().join("crds.json");
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": crds});
+    std::fs::write(&file, list.to_string()).unwrap();
+    let server = format!("--server={}", fixture.bed.options().all()[0].url(API_PORT));
+    kubectl(fixture, &["create", &server, "--validate=false", "-f", file.to_str().unwrap()]);
 }
 
 fn crd(number: usize) -> Value {
