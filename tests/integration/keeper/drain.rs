@@ -14,13 +14,6 @@ fn drain(id: &str) -> Option<OneShot> {
     Some(OneShot { id: id.into() })
 }
 
-/// etcd refuses membership changes for 5 s after a voter has connected, which is most of a drain.
-fn wait_until_removals_are_allowed(bed: &Bed) {
-    let boot = &bed.boot().client;
-    let learner = bed.add_learner(boot, &format!("https://127.0.0.1:{}", common::port()));
-    bed.remove(boot, &learner);
-}
-
 #[test]
 #[ignore = "needs etcd"]
 fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
@@ -29,7 +22,7 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     let etcd = node.etcd_pid();
     // A watch prolongs the drain, during which the member still votes.
     let watch = bed.watch(&node.client());
-    wait_until_removals_are_allowed(&bed);
+    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());
@@ -49,7 +42,7 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
 fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
-    wait_until_removals_are_allowed(&bed);
+    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     // With two voters the removal needs this member's vote. Without it etcd would be restarted.
@@ -89,7 +82,7 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
         || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
     common::wait_for("a response over HTTP", || node.log(), || is_healthy().then_some(()));
 
-    wait_until_removals_are_allowed(&bed);
+    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&bed.boot().client, &node.member_id());

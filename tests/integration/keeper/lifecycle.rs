@@ -91,6 +91,7 @@ fn a_member_joins_restarts_and_is_drained() {
     // Drain, remove, kill.
     let etcd = node.etcd_pid();
     let watch = bed.watch(&node.client());
+    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = Some(OneShot { id: "drain-1".into() }));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&boot, &id);

@@ -9,6 +9,7 @@ use etcd_operator_node::contract::{Permission, PermissionKind};
 use etcd_operator_types::KeeperPhase;
 
 use super::binaries::etcd_bin;
+use super::host::port;
 use super::node::Node;
 use super::pki;
 use super::plain::Plain;
@@ -123,6 +124,14 @@ impl Bed {
             self.try_etcdctl(through, &["member", "remove", id])
                 .map_or_else(|why| gone(&why).then_some(()), |_| Some(()))
         });
+    }
+
+    /// etcd refuses membership changes for 5 s after a voter has connected, which is most of a
+    /// drain.
+    pub fn wait_until_removals_are_allowed(&self) {
+        let boot = &self.boot().client;
+        let learner = self.add_learner(boot, &format!("https://127.0.0.1:{}", port()));
+        self.remove(boot, &learner);
     }
 
     /// Holds a watch open on a member until the result is dropped, which prolongs the member's
