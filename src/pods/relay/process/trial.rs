@@ -13,8 +13,8 @@ use crate::status::{self, Status};
 use crate::upstream::Upstream;
 
 const TICK: Duration = Duration::from_millis(250);
-/// An API server moves to the new worker within 2 s, and writes every 10 s. The supervisor installs
-/// the binary after 60 s.
+/// An API server moves to the new worker within 18 s, and writes every 10 s. The supervisor
+/// installs the binary after 60 s.
 const SERVED_WITHIN: Duration = Duration::from_secs(30);
 /// If clients are refused and none has a watch by then, the API is down.
 const REFUSED_FOR: Duration = Duration::from_secs(5);

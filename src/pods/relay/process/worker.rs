@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use super::trial::Trial;
 use super::{RelayError, http, kubeadm, read_config};
 use crate::files::{Paths, State};
-use crate::serve::Server;
+use crate::serve::{Server, drain};
 use crate::tls::Pem;
 use crate::upstream::Upstream;
 use crate::upstream::link::Link;
@@ -86,8 +86,13 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
             _ = terminate.recv() => (Ok(()), DRAIN_TIMEOUT),
             Some(why) = failure => (Err(RelayError::Trial(why)), FAILED_DRAIN_TIMEOUT),
         };
-        tracing::info!("finishing the calls in flight");
-        server.draining.cancel();
+        let spread = if result.is_ok() && has_successor(&args.paths).await {
+            drain::upgrade_spread(upstream.clients.connections())
+        } else {
+            drain::MIN_SPREAD
+        };
+        tracing::info!(?spread, "finishing the calls in flight");
+        server.drain.begin(spread);
         let _ =
             timeout(limit, async { tokio::join!(connections.join_all(), taken_over.join_all()) })
                 .await;
@@ -97,6 +102,17 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
         served = serve => served,
         restart = upstream.run() => Err(restart.into()),
     }
+}
+
+/// Whether another binary than this worker's is staged. The supervisor sends the same signal for an
+/// upgrade as for the end of the pod, after which no worker accepts the clients.
+async fn has_successor(paths: &Paths) -> bool {
+    let paths = paths.clone();
+    let find_successor = move || {
+        let own_binary = std::env::current_exe().unwrap_or_default();
+        paths.all_staged().iter().any(|staged| staged.file_name() != own_binary.file_name())
+    };
+    spawn_blocking(find_successor).await.unwrap_or(false)
 }
 
 /// Makes calls through this worker on a port of its own, so that a binary that cannot serve never

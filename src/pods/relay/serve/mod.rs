@@ -1,5 +1,6 @@
 //! The relay's side towards the API server: its connections, and which handler gets a call.
 
+pub(crate) mod drain;
 mod forward;
 mod local;
 mod pool;
@@ -8,7 +9,6 @@ mod wait;
 mod watch;
 mod write;
 
-use std::hash::{BuildHasher as _, RandomState};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +19,11 @@ use h2::server::SendResponse;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use self::drain::Drain;
 use self::pool::Pool;
 use self::stream::{Budget, Origin, Request, Requests, Responder, Retry};
 use self::wait::wait;
@@ -41,9 +42,6 @@ const MAX_LISTS: usize = 64;
 /// More writes at once would only wait in etcd, and be doubted there. The other slots are for
 /// attempts that are being settled.
 const MAX_WRITES: usize = 256;
-/// A worker that stops spreads its GOAWAYs over this time, so that the clients do not all reconnect
-/// at once.
-const DRAIN_SPREAD_MS: u64 = 2000;
 /// How long a write is held if its client set no deadline.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(30);
 
@@ -54,8 +52,7 @@ pub(crate) struct Server {
     budget: Arc<Budget>,
     lists: Semaphore,
     writes: Semaphore,
-    /// Cancelled when the worker is to stop.
-    pub(crate) draining: CancellationToken,
+    pub(crate) drain: Drain,
 }
 
 /// How a call with one request is served.
@@ -101,7 +98,7 @@ impl Server {
             budget: Arc::new(Budget::new()),
             lists: Semaphore::new(MAX_LISTS),
             writes: Semaphore::new(MAX_WRITES),
-            draining: CancellationToken::new(),
+            drain: Drain::default(),
         }
     }
 
@@ -155,10 +152,7 @@ impl Server {
         drop(certificate);
         let closing = CancellationToken::new();
         let origin = Origin { closing: closing.clone(), is_api_servers_port };
-        let mut turn = std::pin::pin!(async {
-            self.draining.cancelled().await;
-            sleep(Duration::from_millis(RandomState::new().hash_one(()) % DRAIN_SPREAD_MS)).await;
-        });
+        let mut turn = std::pin::pin!(self.drain.turn());
         loop {
             tokio::select! {
                 accepted = flusher.drive(connection.accept()) => {

@@ -1,0 +1,44 @@
+//! When each connection of a stopping worker is sent GOAWAY.
+//!
+//! An API server has a connection for each resource. If a thousand of them reconnect at once, its
+//! requests stall until the controllers lose their Leases. So each connection is closed at a random
+//! moment of a period, the spread.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tokio::time::sleep;
+
+/// The spread for few connections, and whenever no other worker accepts the clients.
+pub(crate) const MIN_SPREAD: Duration = Duration::from_secs(2);
+/// An API server writes every 10 s, and a new worker that sees no write for 30 s fails its trial.
+const MAX_SPREAD: Duration = Duration::from_secs(18);
+const SPREAD_PER_CONNECTION: Duration = Duration::from_millis(15);
+
+/// The spread for moving so many connections to a new worker.
+pub(crate) fn upgrade_spread(connections: u64) -> Duration {
+    let connections = u32::try_from(connections).unwrap_or(u32::MAX);
+    (SPREAD_PER_CONNECTION * connections).clamp(MIN_SPREAD, MAX_SPREAD)
+}
+
+/// Tells the connections that the worker stops.
+#[derive(Default)]
+pub(crate) struct Drain {
+    spread: SetOnce<Duration>,
+}
+
+impl Drain {
+    /// Only the first call has an effect.
+    pub(crate) fn begin(&self, spread: Duration) {
+        let _ = self.spread.set(spread);
+    }
+
+    /// Waits until the caller's connection is to be closed.
+    pub(super) async fn turn(&self) {
+        let spread = *self.spread.wait().await;
+        let [low, high, ..] = RandomState::new().hash_one(()).to_le_bytes();
+        let fraction = f64::from(u16::from_le_bytes([low, high])) / f64::from(u16::MAX);
+        sleep(spread.mul_f64(fraction)).await;
+    }
+}
