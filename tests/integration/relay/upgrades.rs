@@ -131,3 +131,37 @@ fn a_worker_that_refuses_an_api_server_which_starts_during_its_trial_goes_back()
     assert!(Bed::new().try_etcdctl(&relay.url(), &["get", "any"]).is_err());
     assert!(rolled_back(&bed, &relay).contains("serves no API server, and refused a client"));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn many_connections_are_closed_slowly_only_if_a_new_worker_accepts_them() {
+    let bed = Bed::new();
+    let (relay, _members) = relay(&bed, 60);
+    let connect_many = async || {
+        let mut clients = Vec::new();
+        for _ in 0..200 {
+            let mut etcd = client(&bed, &relay.url()).await;
+            etcd.status().await.unwrap();
+            clients.push(etcd);
+        }
+        clients
+    };
+    let spreads = || -> Vec<String> {
+        let spread_of = |line: &str| {
+            let entry: serde_json::Value = serde_json::from_str(line).ok()?;
+            entry["spread"].as_str().map(str::to_owned)
+        };
+        relay.log().lines().filter_map(spread_of).collect()
+    };
+
+    let _clients_of_old = connect_many().await;
+    upgrade(&relay);
+    relay.until("the old worker has gone", |relay| relay.workers().len() == 1);
+    assert_eq!(spreads(), ["3s"], "{}", relay.log());
+
+    // The new worker's own binary is still staged.
+    let _clients_of_new = connect_many().await;
+    assert!(kill(relay.workers()[0], Signal::TERM));
+    relay.until("it has stopped", |relay| relay.log().contains("restarting the worker"));
+    assert_eq!(spreads(), ["3s", "2s"], "{}", relay.log());
+}
