@@ -9,13 +9,14 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use crate::files::{refuse, verdict_of};
+use crate::serve::drain::upgrade_spread;
 use crate::status::{self, Status};
 use crate::upstream::Upstream;
 
 const TICK: Duration = Duration::from_millis(250);
-/// An API server moves to the new worker within 18 s, and writes every 10 s. The supervisor
-/// installs the binary after 60 s.
-const SERVED_WITHIN: Duration = Duration::from_secs(30);
+/// An API server moves to the new worker within the old one's spread. This time follows the
+/// spread, and an API server writes every 10 s. The supervisor installs the binary after 60 s.
+const SERVED_AFTER_SPREAD: Duration = Duration::from_secs(28);
 /// If clients are refused and none has a watch by then, the API is down.
 const REFUSED_FOR: Duration = Duration::from_secs(5);
 /// rustls's errors for a client without a certificate, and for one without TLS.
@@ -27,6 +28,8 @@ pub(super) struct Trial {
     had_api_server: bool,
     /// Whether it refused clients itself, and served none.
     had_refusals: bool,
+    /// How soon this worker must serve the API server.
+    served_within: Duration,
 }
 
 impl Trial {
@@ -41,7 +44,8 @@ impl Trial {
             status::page(port, "/metrics").await.is_some_and(|text| shows_api_server(&text))
         };
         upstream.clients.set_expected(before.accepted);
-        Self { staged, had_api_server, had_refusals: !before.refused.is_empty() }
+        let served_within = upgrade_spread(before.connections) + SERVED_AFTER_SPREAD;
+        Self { staged, had_api_server, had_refusals: !before.refused.is_empty(), served_within }
     }
 
     /// Resolves only if the trial fails, and says why.
@@ -86,8 +90,9 @@ impl Trial {
         if is_locked_out && waited >= REFUSED_FOR {
             return Some(format!("it serves no API server, and refused a client: {refused}"));
         }
-        (self.had_api_server && waited >= SERVED_WITHIN).then(|| {
-            format!("it has not served the node's API server within {} s", SERVED_WITHIN.as_secs())
+        (self.had_api_server && waited >= self.served_within).then(|| {
+            let seconds = self.served_within.as_secs();
+            format!("it has not served the node's API server within {seconds} s")
         })
     }
 

@@ -23,10 +23,12 @@ use crate::wire::txn::SlotKeys;
 
 const HEARTBEAT: Duration = Duration::from_secs(1);
 const READ_FILES: Duration = Duration::from_secs(1);
-/// The API server's longest deadline for a request.
+/// The API server's longest deadline for a request. Both timeouts begin after the last GOAWAY.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// After a failed trial, no worker accepts connections until this one has exited.
-const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
+const FAILED_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// A stalled disk must not keep a worker from stopping.
+const LIST_STAGED_TIMEOUT: Duration = Duration::from_secs(2);
 /// A self-check is repeated, because an outage of etcd can begin during one.
 const SELF_CHECKS: u32 = 3;
 /// After a failed accept, as when the process is out of file descriptors.
@@ -93,9 +95,8 @@ pub async fn work(args: WorkerArgs) -> Result<(), RelayError> {
         };
         tracing::info!(?spread, "finishing the calls in flight");
         server.drain.begin(spread);
-        let _ =
-            timeout(limit, async { tokio::join!(connections.join_all(), taken_over.join_all()) })
-                .await;
+        let all_closed = async { tokio::join!(connections.join_all(), taken_over.join_all()) };
+        let _ = timeout(spread + limit, all_closed).await;
         result
     };
     tokio::select! {
@@ -112,7 +113,7 @@ async fn has_successor(paths: &Paths) -> bool {
         let own_binary = std::env::current_exe().unwrap_or_default();
         paths.all_staged().iter().any(|staged| staged.file_name() != own_binary.file_name())
     };
-    spawn_blocking(find_successor).await.unwrap_or(false)
+    matches!(timeout(LIST_STAGED_TIMEOUT, spawn_blocking(find_successor)).await, Ok(Ok(true)))
 }
 
 /// Makes calls through this worker on a port of its own, so that a binary that cannot serve never

@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::SetOnce;
 use tokio::time::sleep;
 
-/// The spread for few connections, and whenever no other worker accepts the clients.
+/// The spread for few connections, and for any stop that is not an upgrade.
 pub(crate) const MIN_SPREAD: Duration = Duration::from_secs(2);
-/// An API server writes every 10 s, and a new worker that sees no write for 30 s fails its trial.
+/// The new worker's trial lasts 60 s, and must also see the API server write after it has moved.
 const MAX_SPREAD: Duration = Duration::from_secs(18);
 const SPREAD_PER_CONNECTION: Duration = Duration::from_millis(15);
 
