@@ -13,6 +13,7 @@ use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot};
 use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
 use super::objects::{items, text};
 use super::paths::NodePath;
+use super::retry::retried;
 
 /// The agents' admission policy needs ValidatingAdmissionPolicy v1, and the node's name in a pod's
 /// token. Both came with this version.
@@ -21,8 +22,7 @@ const OLDEST_MINOR: u32 = 30;
 /// The API server's version, if it is supported. This is the first request, so it also reports an
 /// API that cannot be reached.
 pub(crate) async fn kubernetes_version(client: &Client, url: &str) -> Result<String, InstallError> {
-    let version = client
-        .apiserver_version()
+    let version = retried(|| client.apiserver_version())
         .await
         .map_err(InstallError::api(format!("cannot reach the API server at {url}")))?;
     if is_supported(&version.minor) {

@@ -7,8 +7,9 @@ use etcd_operator_client::installation::default_backup::{NO_EVENT, warning, why_
 use etcd_operator_command::links;
 use etcd_operator_types::DefaultBackupPhase;
 use etcd_operator_types::names::{DEFAULT_BACKUP as NAME, MANAGED_BY};
-use kube::api::DeleteParams;
 use kube::{Api, Client, ResourceExt as _};
+
+use crate::retry::{self, retried};
 
 /// The flag `--no-default-backup`.
 #[derive(Args, Clone, Debug)]
@@ -26,7 +27,7 @@ impl DefaultBackup {
 
     /// What to tell the user at the end of a pivot or an adoption.
     pub(crate) async fn note(&self, api: &Api<EtcdCluster>, name: &str) -> Option<String> {
-        let cluster = api.get(name).await.ok()?;
+        let cluster = retried(|| api.get(name)).await.ok()?;
         if self.spec().or(cluster.spec.default_backup) == Some(false) {
             return None;
         }
@@ -53,8 +54,8 @@ pub(crate) async fn delete(client: Client, namespace: &str) -> kube::Result<()> 
     let is_ours = |backup: &EtcdBackup| {
         backup.labels().get(MANAGED_BY.0).is_some_and(|manager| manager == MANAGED_BY.1)
     };
-    if api.get_opt(NAME).await?.is_some_and(|backup| is_ours(&backup)) {
-        api.delete(NAME, &DeleteParams::default()).await?;
+    if retried(|| api.get_opt(NAME)).await?.is_some_and(|backup| is_ours(&backup)) {
+        retry::delete(&api, NAME).await?;
     }
     Ok(())
 }

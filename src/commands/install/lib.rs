@@ -24,6 +24,7 @@ mod objects;
 mod paths;
 pub mod pivot;
 mod pull_policy;
+mod retry;
 mod rollout;
 mod scheduling;
 mod settings;

@@ -2,21 +2,16 @@
 //! does not know survive.
 
 use std::fmt;
-use std::time::Duration;
 
 use etcd_operator_command::api_error::{describe, is_database_full};
-use etcd_operator_command::progress::Follower;
-use kube::api::{
-    ApiResource, DeleteParams, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams,
-};
+use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::Value;
 
 use super::error::InstallError;
+use super::retry::{self, retried};
 
 const FIELD_MANAGER: &str = "etcd-operator-install";
-/// How long to retry a request that the API server asks to repeat later.
-const RETRY_LIMIT: Duration = Duration::from_secs(30);
 
 /// Identifies an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,22 +111,6 @@ where
     Ok(retried(|| api.list(&params)).await?.items)
 }
 
-/// An API server answers 429 while it fills the cache of a kind, after its own start or after a CRD
-/// has changed.
-async fn retried<T, F: Future<Output = Result<T, kube::Error>>>(
-    request: impl Fn() -> F,
-) -> Result<T, kube::Error> {
-    let mut follower = Follower::new(RETRY_LIMIT);
-    loop {
-        match request().await {
-            Err(kube::Error::Api(status)) if status.code == 429 && !follower.has_timed_out() => {
-                follower.pause().await;
-            }
-            result => return result,
-        }
-    }
-}
-
 /// Lets the API server judge every object: rights, admission and immutable fields.
 pub(crate) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Changes, InstallError> {
     let mut changes = Changes::default();
@@ -140,7 +119,8 @@ pub(crate) async fn dry_run(client: &Client, objects: &[Value]) -> Result<Change
         let id = Id::of(object);
         let live = get(client, &id).await?;
         let params = PatchParams::apply(FIELD_MANAGER).force().dry_run();
-        match (id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await, live) {
+        match (retry::patch(&id.api(client), &id.name, &params, &Patch::Apply(object)).await, live)
+        {
             (Ok(_), None) => changes.created += 1,
             (Ok(result), Some(live))
                 if content(serde_json::to_value(&result).unwrap_or_default())
@@ -175,7 +155,9 @@ pub(crate) async fn apply(client: &Client, objects: &[Value]) -> Result<(), Inst
     for object in objects {
         let id = Id::of(object);
         let params = PatchParams::apply(FIELD_MANAGER).force();
-        if let Err(error) = id.api(client).patch(&id.name, &params, &Patch::Apply(object)).await {
+        if let Err(error) =
+            retry::patch(&id.api(client), &id.name, &params, &Patch::Apply(object)).await
+        {
             let advice = if is_database_full(&error) { "" } else { ", so run the command again" };
             let action = format!("the installation is incomplete{advice}; cannot apply {id}");
             return Err(InstallError::api(action)(error));
@@ -196,17 +178,15 @@ pub(crate) async fn clean_up(client: &Client, cleanups: &[Cleanup]) -> Result<()
 
 /// Sends a strategic merge patch.
 pub(crate) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(), InstallError> {
-    let result =
-        id.api(client).patch(&id.name, &PatchParams::default(), &Patch::Strategic(changes)).await;
+    let patch = Patch::Strategic(changes);
+    let result = retry::patch(&id.api(client), &id.name, &PatchParams::default(), &patch).await;
     result.map(drop).map_err(InstallError::api(format!("cannot update {id}")))
 }
 
 /// Deletes an object if it exists.
 pub(crate) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError> {
-    match id.api(client).delete(&id.name, &DeleteParams::background()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        result => result.map(drop).map_err(InstallError::api(format!("cannot delete {id}"))),
-    }
+    let result = retry::delete(&id.api(client), &id.name).await;
+    result.map_err(InstallError::api(format!("cannot delete {id}")))
 }
 
 pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {

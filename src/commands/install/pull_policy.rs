@@ -10,6 +10,7 @@ use super::desired::Desired;
 use super::error::InstallError;
 use super::names::{CONTROLLER, DEFAULT_NAMESPACE};
 use super::objects::text;
+use super::retry::retried;
 
 /// Refuses an image that is in no registry, if admission forces a pull. Admission changes pods and
 /// not their Deployment, so the dry run of the manifests does not show that.
@@ -34,7 +35,8 @@ async fn admitted_policy(client: &Client, namespace: &str, manifests: &[Value]) 
     let pod = controller_pod(manifests)?;
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
     let create_in = async |namespace| {
-        Api::<Pod>::namespaced(client.clone(), namespace).create(&dry_run, &pod).await
+        let api = Api::<Pod>::namespaced(client.clone(), namespace);
+        retried(|| api.create(&dry_run, &pod)).await
     };
     let admitted = match create_in(namespace).await {
         // The installation has not created its namespace yet.

@@ -7,7 +7,7 @@ mod backup_schema;
 mod cluster_schema;
 mod controller;
 mod documents;
-mod harness;
+pub mod harness;
 mod keys;
 mod kubectl;
 mod permissions;

@@ -19,7 +19,7 @@ use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::AdoptionPhase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::{Patch, PatchParams, PostParams};
+use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;
 
@@ -36,6 +36,7 @@ use crate::error::InstallError;
 use crate::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::kubeadm_dirs::KubeadmDirs;
 use crate::objects::{self, text};
+use crate::retry::{self, retried};
 use crate::{await_installed, ca, install, paths, settings};
 
 const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
@@ -322,8 +323,9 @@ impl AdoptArgs {
         name: &str,
         nodes: usize,
     ) -> Result<EtcdCluster, KubeadmError> {
-        let existing =
-            api.get_opt(name).await.map_err(InstallError::api("cannot read the EtcdCluster"))?;
+        let existing = retried(|| api.get_opt(name))
+            .await
+            .map_err(InstallError::api("cannot read the EtcdCluster"))?;
         let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
         let status =
             existing.as_ref().and_then(|cluster| cluster.status.clone()).unwrap_or_default();
@@ -350,13 +352,13 @@ impl AdoptArgs {
             release: false,
         };
         let keys = if self.check { self.keys.for_check() } else { self.keys.clone() };
+        let mut patch = json!({"spec": keys.spec_patch()});
+        objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
+        if let Some(wanted) = self.backup.spec() {
+            objects::set(&mut patch, "/spec/defaultBackup", wanted);
+        }
         let written = if existing.is_some() {
-            let mut patch = json!({"spec": keys.spec_patch()});
-            objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
-            if let Some(wanted) = self.backup.spec() {
-                objects::set(&mut patch, "/spec/defaultBackup", wanted);
-            }
-            api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await
+            retry::merge(api, name, &patch).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
             let spec = EtcdClusterSpec {
@@ -365,7 +367,15 @@ impl AdoptArgs {
                 default_backup: self.backup.spec(),
                 ..keys.new_spec()
             };
-            api.create(&PostParams::default(), &EtcdCluster::new(name, spec)).await
+            let params = PostParams::default();
+            let cluster = EtcdCluster::new(name, spec);
+            match retried(|| api.create(&params, &cluster)).await {
+                // An earlier attempt lost its response, or another run has created the object.
+                Err(kube::Error::Api(status)) if status.code == 409 => {
+                    retry::merge(api, name, &patch).await
+                }
+                created => created,
+            }
         };
         Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)
     }

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use crate::error::InstallError;
 use crate::objects::text;
+use crate::retry::retried;
 
 /// The most that the member's pod, the relay, the agent and two controllers request together.
 const REQUESTS: [(&str, &str); 2] = [("cpu", "250m"), ("memory", "228Mi")];
@@ -30,7 +31,8 @@ pub(super) async fn without_room(
         let name = node.name_any();
         let active = format!("spec.nodeName={name},status.phase!=Succeeded,status.phase!=Failed");
         let api = Api::<Pod>::all(client.clone());
-        let pods = api.list(&ListParams::default().fields(&active)).await;
+        let params = ListParams::default().fields(&active);
+        let pods = retried(|| api.list(&params)).await;
         findings
             .extend(shortage(node, &pods.map_err(InstallError::api("cannot list Pods"))?.items));
     }

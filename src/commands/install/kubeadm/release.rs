@@ -9,7 +9,6 @@ use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
-use kube::api::{DeleteParams, Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use serde_json::{Value, json};
 
@@ -22,6 +21,7 @@ use crate::default_backup;
 use crate::error::InstallError;
 use crate::installed::Installed;
 use crate::objects::{self, set, text};
+use crate::retry;
 use crate::uninstall;
 
 /// How long the kubelets may take to delete the mirror pods of the keepers.
@@ -113,12 +113,12 @@ async fn release_cluster(
     if args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default()) {
         set(&mut patch, "/spec/kubeadm/attempt", attempt + 1);
     }
-    let cluster = api.patch(name, &PatchParams::default(), &Patch::Merge(patch)).await;
+    let cluster = retry::merge(&api, name, &patch).await;
     let cluster = cluster.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?;
     follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
     let deleted = default_backup::delete(client.clone(), namespace).await;
     deleted.map_err(InstallError::api("cannot delete the default EtcdBackup"))?;
-    let deleted = api.delete(name, &DeleteParams::default()).await;
+    let deleted = retry::delete(&api, name).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
     if let Some(keys) = cluster.spec.backup_encryption {
         let mut flags =
@@ -144,7 +144,7 @@ async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallE
     for member in members {
         let status = member.status.as_ref().and_then(|status| status.kubeadm.as_ref());
         if member.spec.kubeadm.is_some() && status.is_none_or(|status| !status.installed) {
-            let deleted = api.delete(&member.name_any(), &DeleteParams::default()).await;
+            let deleted = retry::delete(&api, &member.name_any()).await;
             deleted.map_err(InstallError::api("cannot delete the EtcdMembers"))?;
         }
     }

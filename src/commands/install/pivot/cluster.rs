@@ -11,7 +11,7 @@ use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use super::error::PivotError;
 use super::outcome::{Outcome, is_boot_stopped};
 use crate::backup_keys::{BackupKeys, NO_RECIPIENT};
 use crate::boot_stopper::is_boot_removed;
+use crate::retry::{self, retried};
 
 /// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -41,7 +42,7 @@ pub(super) async fn create_or_update(
     args: &PivotArgs,
 ) -> Result<Requested, PivotError> {
     let name = &args.name;
-    if let Some(found) = api.get_opt(name).await.map_err(api_error)? {
+    if let Some(found) = retried(|| api.get_opt(name)).await.map_err(api_error)? {
         let generation = update(api, args, &found).await?;
         return Ok(Requested { generation, was_pivoted: is_boot_removed(&found) });
     }
@@ -56,10 +57,13 @@ pub(super) async fn create_or_update(
     if args.keys.lacks_recipient() {
         return Err(PivotError::Usage(NO_RECIPIENT.into()));
     }
-    let generation = match api.create(&PostParams::default(), &new_cluster(args, endpoint)).await {
-        // The same command is running on another node.
+    let params = PostParams::default();
+    let cluster = new_cluster(args, endpoint);
+    let generation = match retried(|| api.create(&params, &cluster)).await {
+        // An earlier attempt lost its response, or the same command is running on another node.
         Err(kube::Error::Api(status)) if status.code == 409 => {
-            update(api, args, &api.get(name).await.map_err(api_error)?).await?
+            let found = retried(|| api.get(name)).await.map_err(api_error)?;
+            update(api, args, &found).await?
         }
         created => created.map_err(api_error)?.metadata.generation.unwrap_or(0),
     };
@@ -83,8 +87,7 @@ async fn update(
     let mut backup_fields = keys(args).spec_patch();
     backup_fields.extend(args.backup.spec().map(|wanted| ("defaultBackup".into(), json!(wanted))));
     if !backup_fields.is_empty() {
-        let patch = Patch::Merge(json!({"spec": backup_fields}));
-        api.patch(&args.name, &PatchParams::default(), &patch).await.map_err(api_error)?;
+        retry::merge(api, &args.name, &json!({"spec": backup_fields})).await.map_err(api_error)?;
     }
     // Resume after a timeout or a check.
     let mut hosted =
@@ -101,8 +104,7 @@ async fn update(
 
 /// Changes fields of `spec.selfHosted`.
 async fn patch(api: &Api<EtcdCluster>, name: &str, fields: Value) -> kube::Result<EtcdCluster> {
-    let patch = Patch::Merge(json!({"spec": {"selfHosted": fields}}));
-    api.patch(name, &PatchParams::default(), &patch).await
+    retry::merge(api, name, &json!({"spec": {"selfHosted": fields}})).await
 }
 
 /// Checks that the flags fit the existing EtcdCluster. Returns the boot endpoint if it is to be
@@ -194,7 +196,7 @@ pub(super) async fn members(
     cluster: &str,
 ) -> Result<Vec<EtcdMember>, PivotError> {
     let selector = ListParams::default().labels(&format!("{CLUSTER_LABEL}={cluster}"));
-    Ok(api.list(&selector).await.map_err(api_error)?.items)
+    Ok(retried(|| api.list(&selector)).await.map_err(api_error)?.items)
 }
 
 /// The node, name, result and message of a preflight check.
@@ -242,11 +244,11 @@ pub(super) async fn delete_after_check(
     api: &Api<EtcdMember>,
     cluster: &str,
 ) -> Result<(), PivotError> {
-    clusters.delete(cluster, &DeleteParams::default()).await.map_err(api_error)?;
+    retry::delete(clusters, cluster).await.map_err(api_error)?;
     for member in
         members(api, cluster).await?.iter().filter(|member| member.spec.role != Role::Member)
     {
-        api.delete(&member.name_any(), &DeleteParams::default()).await.map_err(api_error)?;
+        retry::delete(api, &member.name_any()).await.map_err(api_error)?;
     }
     Ok(())
 }
