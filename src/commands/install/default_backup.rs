@@ -27,7 +27,7 @@ impl DefaultBackup {
 
     /// What to tell the user at the end of a pivot or an adoption.
     pub(crate) async fn note(&self, api: &Api<EtcdCluster>, name: &str) -> Option<String> {
-        let cluster = retried(|| api.get(name)).await.ok()?;
+        let cluster = api.get(name).await.ok()?;
         if self.spec().or(cluster.spec.default_backup) == Some(false) {
             return None;
         }

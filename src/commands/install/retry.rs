@@ -4,18 +4,17 @@
 //! control plane that has just started. The request may have been executed by then. A command that
 //! gave up would report a failure while the controller carries out the pivot or the adoption.
 
-use std::error::Error;
 use std::fmt::Debug;
-use std::io::{self, ErrorKind};
 use std::time::Duration;
 
+use etcd_operator_client::retry::is_response_lost;
 use etcd_operator_command::progress::Follower;
 use kube::Api;
 use kube::api::{DeleteParams, Patch, PatchParams};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// No attempt starts later than about this long after the first one.
+/// A failure is final once this time has passed since the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
 /// The pauses between the attempts grow from this length.
 const BASE_PAUSE: Duration = Duration::from_millis(100);
@@ -23,8 +22,8 @@ const BASE_PAUSE: Duration = Duration::from_millis(100);
 /// Sends a request that does no harm if it is executed twice. A repeated creation fails with 409,
 /// which the caller must expect.
 ///
-/// A server that cannot be reached at the first attempt is reported at once, because the usual
-/// cause is a wrong kubeconfig.
+/// If the first attempt's connection is refused, nothing was executed, and that error is returned
+/// at once.
 pub(crate) async fn retried<T, F: Future<Output = kube::Result<T>>>(
     request: impl Fn() -> F,
 ) -> kube::Result<T> {
@@ -35,7 +34,7 @@ pub(crate) async fn retried<T, F: Future<Output = kube::Result<T>>>(
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        was_interrupted |= is_connection_lost(&error);
+        was_interrupted |= is_response_lost(&error);
         let is_transient = match &error {
             // An API server responds with 429 while it fills the cache of a kind, after its own
             // start or after a CRD has changed.
@@ -83,27 +82,11 @@ pub(crate) async fn delete<K: Clone + Debug + DeserializeOwned>(
     }
 }
 
-/// Whether the server accepted the connection, and closed it before the response was complete.
-fn is_connection_lost(error: &(dyn Error + 'static)) -> bool {
-    if let Some(http_error) = error.downcast_ref::<hyper::Error>()
-        && (http_error.is_incomplete_message() || http_error.is_canceled())
-    {
-        return true;
-    }
-    let Some(io_error) = error.downcast_ref::<io::Error>() else {
-        return error.source().is_some_and(is_connection_lost);
-    };
-    match io_error.kind() {
-        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => true,
-        // The TLS connector wraps the socket's error in another one, which `source` would skip.
-        _ => io_error.get_ref().is_some_and(|inner| is_connection_lost(inner)),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
     use std::future::ready;
+    use std::io::{self, ErrorKind};
 
     use super::*;
 

@@ -237,7 +237,7 @@ pub(crate) fn client(failover: &Arc<Failover>, namespace: &str) -> Client {
     Client::new(service, namespace)
 }
 
-/// Like [`client`], but obeys `Retry-After`, because a command has no retry loop of its own.
+/// Like [`client`], but obeys `Retry-After`, as kubectl does.
 pub(crate) fn retrying_client(failover: &Arc<Failover>, namespace: &str) -> Client {
     let failover = Arc::clone(failover);
     let service = tower::service_fn(move |mut request: Request<Body>| {

@@ -3,6 +3,8 @@
 //! This is the only user of the unmaintained crate `backoff`. deny.toml has the exception and the
 //! plan to replace it.
 
+use std::error::Error;
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 use backoff::ExponentialBackoff;
@@ -23,6 +25,33 @@ pub fn is_slow(error: &kube::Error) -> bool {
             matches!(source.downcast_ref(), Some(NoResponse::Timeout { .. }))
         }
         _ => false,
+    }
+}
+
+/// Whether a request may have been executed although it got no complete response: the server closed
+/// the connection, or this client stopped waiting.
+#[must_use]
+pub fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
+    if error.is::<NoResponse>() {
+        return true;
+    }
+    if let Some(http_error) = error.downcast_ref::<hyper::Error>()
+        && (http_error.is_incomplete_message()
+            || http_error.is_canceled()
+            || http_error.is_closed())
+    {
+        return true;
+    }
+    let Some(io_error) = error.downcast_ref::<io::Error>() else {
+        return error.source().is_some_and(is_response_lost);
+    };
+    match io_error.kind() {
+        ErrorKind::UnexpectedEof
+        | ErrorKind::ConnectionReset
+        | ErrorKind::ConnectionAborted
+        | ErrorKind::BrokenPipe => true,
+        // The TLS connector wraps the socket's error in another one, which `source` would skip.
+        _ => io_error.get_ref().is_some_and(|inner| is_response_lost(inner)),
     }
 }
 
@@ -102,6 +131,12 @@ impl kube::runtime::utils::Backoff for WatchBackoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_request_that_a_failover_abandoned_may_have_been_executed() {
+        let abandoned = NoResponse::Abandoned { url: "https://192.0.2.1:6443".into() };
+        assert!(is_response_lost(&kube::Error::Service(abandoned.into())));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn polls_back_off_while_the_api_is_slow_or_fails_and_no_longer() {

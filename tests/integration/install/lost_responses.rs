@@ -111,3 +111,29 @@ fn an_installation_and_its_removal_are_completed() {
     cluster.run(&format!("kubectl get -n kube-system {AGENT}")).fails(1, &["NotFound"]);
     assert_lost(&lost, "DELETE", "daemonsets");
 }
+
+/// A load balancer without a healthy backend closes connections during the TLS handshake.
+#[test]
+#[ignore = "needs etcd and Kubernetes"]
+fn a_load_balancer_that_has_no_backend_at_first_is_waited_for() {
+    let cluster = Cluster::up();
+    let url = cluster.run("kubectl config view -o jsonpath='{.clusters[0].cluster.server}'").ok();
+    let api = url.trim_start_matches("https://").to_owned();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    cluster.run(&format!("sed 's/{api}/{address}/' $KUBECONFIG > api/balanced.kubeconfig")).ok();
+    thread::spawn(move || {
+        // A skipped connection is closed.
+        for client in listener.incoming().flatten().skip(2) {
+            let server = TcpStream::connect(&api).unwrap();
+            for (from, to) in [(&client, &server), (&server, &client)] {
+                let (mut from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
+                thread::spawn(move || io::copy(&mut from, &mut to));
+            }
+        }
+    });
+
+    cluster.first_install("--kubeconfig api/balanced.kubeconfig").ok();
+
+    assert_eq!(cluster.get("kube-system", AGENT)["kind"], "DaemonSet");
+}

@@ -352,12 +352,12 @@ impl AdoptArgs {
             release: false,
         };
         let keys = if self.check { self.keys.for_check() } else { self.keys.clone() };
-        let mut patch = json!({"spec": keys.spec_patch()});
-        objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
-        if let Some(wanted) = self.backup.spec() {
-            objects::set(&mut patch, "/spec/defaultBackup", wanted);
-        }
         let written = if existing.is_some() {
+            let mut patch = json!({"spec": keys.spec_patch()});
+            objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
+            if let Some(wanted) = self.backup.spec() {
+                objects::set(&mut patch, "/spec/defaultBackup", wanted);
+            }
             retry::merge(api, name, &patch).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
@@ -372,7 +372,7 @@ impl AdoptArgs {
             match retried(|| api.create(&params, &cluster)).await {
                 // An earlier attempt lost its response, or another run has created the object.
                 Err(kube::Error::Api(status)) if status.code == 409 => {
-                    retry::merge(api, name, &patch).await
+                    return Box::pin(self.request(api, name, nodes)).await;
                 }
                 created => created,
             }

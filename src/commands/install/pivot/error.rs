@@ -13,6 +13,8 @@ pub(super) enum PivotError {
     Refused(String),
     #[error("a request to the Kubernetes API failed: {0}")]
     Api(String),
+    #[error("interrupted; run the command again to delete the objects of the check")]
+    CleanupInterrupted,
 }
 
 impl CommandError for PivotError {
@@ -21,6 +23,7 @@ impl CommandError for PivotError {
             Self::Client(_) | Self::Api(_) => 1,
             Self::Usage(_) => 2,
             Self::Refused(_) => 6,
+            Self::CleanupInterrupted => 130,
         }
     }
 }

@@ -94,12 +94,17 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
         follow_key_backup(servers.client(), &args, reporter).await;
     }
     if args.check {
-        reporter.show_checks(&cluster::checks(&members, &args.name).await?);
-        cluster::delete_after_check(&api, &members, &args.name).await?;
+        let clean_up = async {
+            reporter.show_checks(&cluster::checks(&members, &args.name).await?);
+            cluster::delete_after_check(&api, &members, &args.name).await
+        };
+        let cleaned_up = until_signal(clean_up).await;
+        cleaned_up.unwrap_or(Err(PivotError::CleanupInterrupted))?;
     }
     let mut outcome = match outcome {
         Outcome::TimedOutBootMember { waiting_for } if !args.check && !args.abort => {
-            cluster::hold(&api, &args.name, waiting_for).await
+            let hold = cluster::hold(&api, &args.name, waiting_for);
+            until_signal(hold).await.unwrap_or(Outcome::Interrupted)
         }
         outcome => outcome,
     };
@@ -115,9 +120,15 @@ async fn run(args: PivotArgs) -> Result<Outcome, PivotError> {
 /// pivot is complete.
 async fn follow_key_backup(client: Client, args: &PivotArgs, reporter: &Reporter<'_>) {
     let backups = Api::namespaced(client, &args.namespace);
+    until_signal(args.keys.follow(&backups, &args.name, |line| reporter.note(line))).await;
+}
+
+/// Returns `None` if a signal comes first. Once the command has listened for signals, they no longer
+/// end the process.
+async fn until_signal<T>(work: impl Future<Output = T>) -> Option<T> {
     tokio::select! {
-        () = args.keys.follow(&backups, &args.name, |line| reporter.note(line)) => {}
-        () = shutdown_signal() => {}
+        result = work => Some(result),
+        () = shutdown_signal() => None,
     }
 }
 
