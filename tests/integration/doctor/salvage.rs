@@ -39,9 +39,10 @@ fn a_full_disk_stops_nothing_and_a_users_directory_stays() {
     node.disk.resize(TIGHT_MIB).unwrap();
     // The link keeps the disk full when etcd stops and removes its spare log segment.
     let data = node.path("data").display().to_string();
-    node.etcd().shell(&format!(
-        "cd {data} && ln member/wal/*.tmp spare && ! cat /dev/zero > filler && truncate -s -64K filler"
-    ));
+    node.etcd().shell(&format!("cd {data} && ln member/wal/*.tmp spare"));
+    // One MiB stays free at all times, because etcd exits if a commit finds no space.
+    let free_kib = "$(df -k --output=avail . | tail -n 1)";
+    node.etcd().shell(&format!("cd {data} && fallocate -l $(({free_kib} - 1024))K filler"));
     node.assert_refuses("free space there");
 
     node.etcd().shell(&format!("cd {data} && rm spare filler"));
