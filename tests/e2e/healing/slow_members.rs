@@ -62,16 +62,18 @@ fn paused_slow_and_cut_off_members_are_not_replaced() {
                 })
             };
             outlasts("cut off", &cut, &heal);
-            let kubectl = |args: &[&str]| drop(fixture.bed.kubectl(args).unwrap());
+            // On a busy machine `/readyz` can time out, and the load balancer then closes kubectl's
+            // connection.
+            let kubectl = |args: &[&str]| {
+                fixture.until(&args.join(" "), LIMIT, || fixture.bed.kubectl(args).is_ok());
+            };
+            let delete_node = || kubectl(&["delete", "node", "cp3", "--ignore-not-found"]);
             // A kubelet registers its node when it starts.
             let register = || {
                 faults::signal(&node, Process::Kubelet, Signal::Kill).unwrap();
-                fixture.until("the node is back", LIMIT, || {
-                    fixture.bed.kubectl(&["get", "node", "cp3"]).is_ok()
-                });
                 kubectl(&["label", "node", "cp3", "node-role.kubernetes.io/control-plane="]);
             };
-            outlasts("without its Node object", &|| kubectl(&["delete", "node", "cp3"]), &register);
+            outlasts("without its Node object", &delete_node, &register);
         },
     );
     assert!(verdict.violations.is_empty(), "{:#?}", verdict.violations);
