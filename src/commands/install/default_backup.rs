@@ -54,8 +54,8 @@ pub(crate) async fn delete(client: Client, namespace: &str) -> kube::Result<()> 
     let is_ours = |backup: &EtcdBackup| {
         backup.labels().get(MANAGED_BY.0).is_some_and(|manager| manager == MANAGED_BY.1)
     };
-    if retried(|| api.get_opt(NAME)).await?.is_some_and(|backup| is_ours(&backup)) {
-        retry::delete(&api, NAME).await?;
+    if let Some(backup) = retried(|| api.get_opt(NAME)).await?.filter(is_ours) {
+        retry::delete(&api, &backup).await?;
     }
     Ok(())
 }

@@ -185,7 +185,7 @@ pub(crate) async fn patch(client: &Client, id: &Id, changes: &Value) -> Result<(
 
 /// Deletes an object if it exists.
 pub(crate) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError> {
-    let result = retry::delete(&id.api(client), &id.name).await;
+    let result = retry::delete_by_name(&id.api(client), &id.name).await;
     result.map_err(InstallError::api(format!("cannot delete {id}")))
 }
 

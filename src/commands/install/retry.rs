@@ -7,10 +7,12 @@
 use std::fmt::Debug;
 use std::time::Duration;
 
+use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterSpec};
 use etcd_operator_client::retry::is_response_lost;
 use etcd_operator_command::progress::Follower;
-use kube::Api;
-use kube::api::{DeleteParams, Patch, PatchParams};
+use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
+use kube::core::Status;
+use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -19,8 +21,7 @@ const RETRY_LIMIT: Duration = Duration::from_secs(30);
 /// The pauses between the attempts grow from this length.
 const BASE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Sends a request that does no harm if it is executed twice. A repeated creation fails with 409,
-/// which the caller must expect.
+/// Sends a request that does no harm if it is executed twice.
 ///
 /// If the first attempt's connection is refused, nothing was executed, and that error is returned
 /// at once.
@@ -51,6 +52,39 @@ pub(crate) async fn retried<T, F: Future<Output = kube::Result<T>>>(
     }
 }
 
+/// The result of [`create`].
+pub(crate) enum Creation {
+    Created(EtcdCluster),
+    /// An earlier attempt lost its response, or the same command is running on another node.
+    Found(EtcdCluster),
+}
+
+/// Creates an EtcdCluster that did not exist a moment ago. Fails with a conflict if it exists now,
+/// and someone has already asked to stop its pivot or adoption.
+pub(crate) async fn create(
+    api: &Api<EtcdCluster>,
+    cluster: &EtcdCluster,
+) -> kube::Result<Creation> {
+    let params = PostParams::default();
+    match retried(|| api.create(&params, cluster)).await {
+        Err(kube::Error::Api(status)) if status.code == 409 => {}
+        created => return created.map(Creation::Created),
+    }
+    let name = cluster.name_any();
+    let found = retried(|| api.get(&name)).await?;
+    if asks_to_stop(&found.spec) {
+        return Err(stopped_meanwhile(&name));
+    }
+    Ok(Creation::Found(found))
+}
+
+fn asks_to_stop(spec: &EtcdClusterSpec) -> bool {
+    let stops_pivot =
+        spec.self_hosted.as_ref().is_some_and(|hosted| hosted.hold_boot_removal || hosted.abort);
+    let stops_adoption = spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.release);
+    stops_pivot || stops_adoption
+}
+
 /// Sends a patch, which must have the same result if it is applied twice.
 pub(crate) async fn patch<K: Clone + Debug + DeserializeOwned>(
     api: &Api<K>,
@@ -61,24 +95,70 @@ pub(crate) async fn patch<K: Clone + Debug + DeserializeOwned>(
     retried(|| api.patch(name, params, patch)).await
 }
 
-/// Sends a JSON merge patch.
-pub(crate) async fn merge<K: Clone + Debug + DeserializeOwned>(
-    api: &Api<K>,
+/// Sends a JSON merge patch, whatever others write meanwhile. That suits a request to stop a pivot
+/// or an adoption.
+pub(crate) async fn merge(
+    api: &Api<EtcdCluster>,
     name: &str,
     fields: &Value,
-) -> kube::Result<K> {
+) -> kube::Result<EtcdCluster> {
     patch(api, name, &PatchParams::default(), &Patch::Merge(fields)).await
 }
 
-/// Deletes an object if it exists.
-pub(crate) async fn delete<K: Clone + Debug + DeserializeOwned>(
+/// Sends a JSON merge patch that resumes the pivot or the adoption of `original`.
+///
+/// Each attempt first reads the object, and fails with a conflict if it has a request to stop that
+/// may be newer than `original`.
+pub(crate) async fn resume(
+    api: &Api<EtcdCluster>,
+    original: &EtcdCluster,
+    fields: &Value,
+) -> kube::Result<EtcdCluster> {
+    let name = original.name_any();
+    retried(|| async {
+        let current = api.get(&name).await?;
+        let is_unchanged = current.uid() == original.uid()
+            && current.metadata.generation == original.metadata.generation;
+        if !is_unchanged && asks_to_stop(&current.spec) {
+            return Err(stopped_meanwhile(&name));
+        }
+        api.patch(&name, &PatchParams::default(), &Patch::Merge(fields)).await
+    })
+    .await
+}
+
+/// The conflict with which a command ends instead of overwriting a newer request.
+fn stopped_meanwhile(name: &str) -> kube::Error {
+    let message = format!(
+        "someone else changed {name} while this command was writing it, and its spec now has \
+         holdBootRemoval, abort or release set; to override that, run the command again"
+    );
+    kube::Error::Api(Box::new(Status { code: 409, message, ..Status::default() }))
+}
+
+/// Deletes this object if it still exists. A newer object with the same name stays.
+pub(crate) async fn delete<K: Resource + Clone + Debug + DeserializeOwned>(
+    api: &Api<K>,
+    object: &K,
+) -> kube::Result<()> {
+    let name = object.name_any();
+    let same_object = Preconditions { uid: object.uid(), resource_version: None };
+    let params = DeleteParams::background().preconditions(same_object);
+    match retried(|| api.delete(&name, &params)).await {
+        // 409 is the response to a different UID.
+        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
+        result => result.map(drop),
+    }
+}
+
+/// Deletes the object that has this name now, if there is one.
+pub(crate) async fn delete_by_name<K: Resource + Clone + Debug + DeserializeOwned>(
     api: &Api<K>,
     name: &str,
 ) -> kube::Result<()> {
-    let params = DeleteParams::background();
-    match retried(|| api.delete(name, &params)).await {
+    match retried(|| api.get(name)).await {
         Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        result => result.map(drop),
+        found => delete(api, &found?).await,
     }
 }
 
@@ -102,7 +182,15 @@ mod tests {
     }
 
     fn response(code: u16) -> kube::Error {
-        kube::Error::Api(Box::new(kube::core::Status { code, ..Default::default() }))
+        kube::Error::Api(Box::new(Status { code, ..Status::default() }))
+    }
+
+    #[test]
+    fn a_release_stops_an_adoption() {
+        for release in [false, true] {
+            let spec = serde_json::json!({"size": 1, "kubeadm": {"release": release}});
+            assert_eq!(asks_to_stop(&serde_json::from_value(spec).unwrap()), release);
+        }
     }
 
     #[tokio::test]

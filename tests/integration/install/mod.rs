@@ -8,6 +8,7 @@ mod command;
 mod dist;
 pub mod harness;
 mod image;
+mod lossy_proxy;
 mod lost_responses;
 mod refused_writes;
 mod restore;

@@ -19,7 +19,6 @@ use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::AdoptionPhase;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kube::api::PostParams;
 use kube::{Api, Client};
 use serde_json::json;
 
@@ -36,7 +35,7 @@ use crate::error::InstallError;
 use crate::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::kubeadm_dirs::KubeadmDirs;
 use crate::objects::{self, text};
-use crate::retry::{self, retried};
+use crate::retry::{self, Creation, retried};
 use crate::{await_installed, ca, install, paths, settings};
 
 const BACKUP_RESERVE: &str = "ETCD_OPERATOR_BACKUP_RESERVE";
@@ -352,13 +351,13 @@ impl AdoptArgs {
             release: false,
         };
         let keys = if self.check { self.keys.for_check() } else { self.keys.clone() };
-        let written = if existing.is_some() {
+        let written = if let Some(existing) = &existing {
             let mut patch = json!({"spec": keys.spec_patch()});
             objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
             if let Some(wanted) = self.backup.spec() {
                 objects::set(&mut patch, "/spec/defaultBackup", wanted);
             }
-            retry::merge(api, name, &patch).await
+            retry::resume(api, existing, &patch).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
             let spec = EtcdClusterSpec {
@@ -367,14 +366,10 @@ impl AdoptArgs {
                 default_backup: self.backup.spec(),
                 ..keys.new_spec()
             };
-            let params = PostParams::default();
-            let cluster = EtcdCluster::new(name, spec);
-            match retried(|| api.create(&params, &cluster)).await {
-                // An earlier attempt lost its response, or another run has created the object.
-                Err(kube::Error::Api(status)) if status.code == 409 => {
-                    return Box::pin(self.request(api, name, nodes)).await;
-                }
-                created => created,
+            match retry::create(api, &EtcdCluster::new(name, spec)).await {
+                Ok(Creation::Found(_)) => return Box::pin(self.request(api, name, nodes)).await,
+                Ok(Creation::Created(cluster)) => Ok(cluster),
+                Err(error) => Err(error),
             }
         };
         Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)

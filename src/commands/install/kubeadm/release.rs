@@ -9,7 +9,7 @@ use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
-use kube::{Api, Client, ResourceExt as _};
+use kube::{Api, Client};
 use serde_json::{Value, json};
 
 use super::error::{KubeadmError, has_failed};
@@ -118,7 +118,7 @@ async fn release_cluster(
     follow(&api, &cluster, Goal::Release, Duration::from_secs(args.timeout)).await?;
     let deleted = default_backup::delete(client.clone(), namespace).await;
     deleted.map_err(InstallError::api("cannot delete the default EtcdBackup"))?;
-    let deleted = retry::delete(&api, name).await;
+    let deleted = retry::delete(&api, &cluster).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
     if let Some(keys) = cluster.spec.backup_encryption {
         let mut flags =
@@ -144,7 +144,7 @@ async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallE
     for member in members {
         let status = member.status.as_ref().and_then(|status| status.kubeadm.as_ref());
         if member.spec.kubeadm.is_some() && status.is_none_or(|status| !status.installed) {
-            let deleted = retry::delete(&api, &member.name_any()).await;
+            let deleted = retry::delete(&api, &member).await;
             deleted.map_err(InstallError::api("cannot delete the EtcdMembers"))?;
         }
     }

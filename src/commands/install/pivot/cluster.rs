@@ -11,8 +11,8 @@ use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
-use kube::api::{ListParams, PostParams};
-use kube::{Api, ResourceExt};
+use kube::Api;
+use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use super::args::PivotArgs;
@@ -20,7 +20,7 @@ use super::error::PivotError;
 use super::outcome::{Outcome, is_boot_stopped};
 use crate::backup_keys::{BackupKeys, NO_RECIPIENT};
 use crate::boot_stopper::is_boot_removed;
-use crate::retry::{self, retried};
+use crate::retry::{self, Creation, retried};
 
 /// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,15 +57,10 @@ pub(super) async fn create_or_update(
     if args.keys.lacks_recipient() {
         return Err(PivotError::Usage(NO_RECIPIENT.into()));
     }
-    let params = PostParams::default();
     let cluster = new_cluster(args, endpoint);
-    let generation = match retried(|| api.create(&params, &cluster)).await {
-        // An earlier attempt lost its response, or the same command is running on another node.
-        Err(kube::Error::Api(status)) if status.code == 409 => {
-            let found = retried(|| api.get(name)).await.map_err(api_error)?;
-            update(api, args, &found).await?
-        }
-        created => created.map_err(api_error)?.metadata.generation.unwrap_or(0),
+    let generation = match retry::create(api, &cluster).await.map_err(api_error)? {
+        Creation::Found(found) => update(api, args, &found).await?,
+        Creation::Created(created) => created.metadata.generation.unwrap_or(0),
     };
     Ok(Requested { generation, was_pivoted: false })
 }
@@ -82,13 +77,10 @@ async fn update(
     if is_boot_removed(found) {
         // After a restore the status is stale. Setting this field has no effect once boot etcd is
         // removed, but the new generation makes the controller write a fresh status.
-        patch(api, &args.name, json!({"holdBootRemoval": true})).await.map_err(api_error)?;
+        set_hold(api, &args.name).await.map_err(api_error)?;
     }
-    let mut backup_fields = keys(args).spec_patch();
-    backup_fields.extend(args.backup.spec().map(|wanted| ("defaultBackup".into(), json!(wanted))));
-    if !backup_fields.is_empty() {
-        retry::merge(api, &args.name, &json!({"spec": backup_fields})).await.map_err(api_error)?;
-    }
+    let mut spec = keys(args).spec_patch();
+    spec.extend(args.backup.spec().map(|wanted| ("defaultBackup".into(), json!(wanted))));
     // Resume after a timeout or a check.
     let mut hosted =
         json!({"holdBootRemoval": false, "preflightOnly": args.check, "abort": args.abort});
@@ -98,13 +90,19 @@ async fn update(
             new_endpoint.map(|endpoint| ("bootMemberClientEndpoint".to_owned(), json!(endpoint))),
         );
     }
-    let patched = patch(api, &args.name, hosted).await.map_err(api_error)?;
-    Ok(patched.metadata.generation.unwrap_or(0))
+    spec.insert("selfHosted".into(), hosted);
+    let fields = json!({"spec": spec});
+    let resumes_pivot = !args.abort && !is_boot_removed(found);
+    let patched = if resumes_pivot {
+        retry::resume(api, found, &fields).await
+    } else {
+        retry::merge(api, &args.name, &fields).await
+    };
+    Ok(patched.map_err(api_error)?.metadata.generation.unwrap_or(0))
 }
 
-/// Changes fields of `spec.selfHosted`.
-async fn patch(api: &Api<EtcdCluster>, name: &str, fields: Value) -> kube::Result<EtcdCluster> {
-    retry::merge(api, name, &json!({"spec": {"selfHosted": fields}})).await
+async fn set_hold(api: &Api<EtcdCluster>, name: &str) -> kube::Result<EtcdCluster> {
+    retry::merge(api, name, &json!({"spec": {"selfHosted": {"holdBootRemoval": true}}})).await
 }
 
 /// Checks that the flags fit the existing EtcdCluster. Returns the boot endpoint if it is to be
@@ -244,11 +242,11 @@ pub(super) async fn delete_after_check(
     api: &Api<EtcdMember>,
     cluster: &str,
 ) -> Result<(), PivotError> {
-    retry::delete(clusters, cluster).await.map_err(api_error)?;
+    retry::delete_by_name(clusters, cluster).await.map_err(api_error)?;
     for member in
         members(api, cluster).await?.iter().filter(|member| member.spec.role != Role::Member)
     {
-        retry::delete(api, &member.name_any()).await.map_err(api_error)?;
+        retry::delete(api, member).await.map_err(api_error)?;
     }
     Ok(())
 }
@@ -256,7 +254,7 @@ pub(super) async fn delete_after_check(
 /// After a timeout: keeps boot etcd until the command is run again. A removal that has started
 /// continues, and so does a pivot with two voters, which tolerate no failure.
 pub(super) async fn hold(api: &Api<EtcdCluster>, name: &str, waiting_for: String) -> Outcome {
-    let mut cluster = match patch(api, name, json!({"holdBootRemoval": true})).await {
+    let mut cluster = match set_hold(api, name).await {
         Ok(cluster) => cluster,
         Err(error) => return Outcome::TimedOutUnknown { why: error.to_string(), waiting_for },
     };
