@@ -64,6 +64,7 @@ pub(crate) enum Creation {
 pub(crate) async fn create(
     api: &Api<EtcdCluster>,
     cluster: &EtcdCluster,
+    asks_to_stop: fn(&EtcdClusterSpec) -> bool,
 ) -> kube::Result<Creation> {
     let params = PostParams::default();
     match retried(|| api.create(&params, cluster)).await {
@@ -76,13 +77,6 @@ pub(crate) async fn create(
         return Err(stopped_meanwhile(&name));
     }
     Ok(Creation::Found(found))
-}
-
-fn asks_to_stop(spec: &EtcdClusterSpec) -> bool {
-    let stops_pivot =
-        spec.self_hosted.as_ref().is_some_and(|hosted| hosted.hold_boot_removal || hosted.abort);
-    let stops_adoption = spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.release);
-    stops_pivot || stops_adoption
 }
 
 /// Sends a patch, which must have the same result if it is applied twice.
@@ -113,6 +107,7 @@ pub(crate) async fn resume(
     api: &Api<EtcdCluster>,
     original: &EtcdCluster,
     fields: &Value,
+    asks_to_stop: fn(&EtcdClusterSpec) -> bool,
 ) -> kube::Result<EtcdCluster> {
     let name = original.name_any();
     retried(|| async {
@@ -183,14 +178,6 @@ mod tests {
 
     fn response(code: u16) -> kube::Error {
         kube::Error::Api(Box::new(Status { code, ..Status::default() }))
-    }
-
-    #[test]
-    fn a_release_stops_an_adoption() {
-        for release in [false, true] {
-            let spec = serde_json::json!({"size": 1, "kubeadm": {"release": release}});
-            assert_eq!(asks_to_stop(&serde_json::from_value(spec).unwrap()), release);
-        }
     }
 
     #[tokio::test]

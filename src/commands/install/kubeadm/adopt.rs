@@ -357,7 +357,7 @@ impl AdoptArgs {
             if let Some(wanted) = self.backup.spec() {
                 objects::set(&mut patch, "/spec/defaultBackup", wanted);
             }
-            retry::resume(api, existing, &patch).await
+            retry::resume(api, existing, &patch, asks_to_stop).await
         } else {
             let size = i32::try_from(nodes).unwrap_or(i32::MAX);
             let spec = EtcdClusterSpec {
@@ -366,7 +366,7 @@ impl AdoptArgs {
                 default_backup: self.backup.spec(),
                 ..keys.new_spec()
             };
-            match retry::create(api, &EtcdCluster::new(name, spec)).await {
+            match retry::create(api, &EtcdCluster::new(name, spec), asks_to_stop).await {
                 Ok(Creation::Found(_)) => return Box::pin(self.request(api, name, nodes)).await,
                 Ok(Creation::Created(cluster)) => Ok(cluster),
                 Err(error) => Err(error),
@@ -374,6 +374,11 @@ impl AdoptArgs {
         };
         Ok(written.map_err(InstallError::api(format!("cannot write EtcdCluster {name}")))?)
     }
+}
+
+/// Whether the spec asks for a release.
+fn asks_to_stop(spec: &EtcdClusterSpec) -> bool {
+    spec.kubeadm.as_ref().is_some_and(|kubeadm| kubeadm.release)
 }
 
 fn summary(status: &AdoptionStatus) -> String {
@@ -390,5 +395,18 @@ fn summary(status: &AdoptionStatus) -> String {
         }
         Some(AdoptionPhase::Adopting) => "The adoption is in progress.".to_owned(),
         _ => format!("Adopted {members}. To undo: etcd-operator release"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_release_stops_an_adoption() {
+        for release in [false, true] {
+            let spec = serde_json::json!({"size": 1, "kubeadm": {"release": release}});
+            assert_eq!(asks_to_stop(&serde_json::from_value(spec).unwrap()), release);
+        }
     }
 }

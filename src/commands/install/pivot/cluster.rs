@@ -58,7 +58,7 @@ pub(super) async fn create_or_update(
         return Err(PivotError::Usage(NO_RECIPIENT.into()));
     }
     let cluster = new_cluster(args, endpoint);
-    let generation = match retry::create(api, &cluster).await.map_err(api_error)? {
+    let generation = match retry::create(api, &cluster, asks_to_stop).await.map_err(api_error)? {
         Creation::Found(found) => update(api, args, &found).await?,
         Creation::Created(created) => created.metadata.generation.unwrap_or(0),
     };
@@ -94,11 +94,16 @@ async fn update(
     let fields = json!({"spec": spec});
     let resumes_pivot = !args.abort && !is_boot_removed(found);
     let patched = if resumes_pivot {
-        retry::resume(api, found, &fields).await
+        retry::resume(api, found, &fields, asks_to_stop).await
     } else {
         retry::merge(api, &args.name, &fields).await
     };
     Ok(patched.map_err(api_error)?.metadata.generation.unwrap_or(0))
+}
+
+/// Whether the spec pauses or aborts the pivot.
+fn asks_to_stop(spec: &EtcdClusterSpec) -> bool {
+    spec.self_hosted.as_ref().is_some_and(|hosted| hosted.hold_boot_removal || hosted.abort)
 }
 
 async fn set_hold(api: &Api<EtcdCluster>, name: &str) -> kube::Result<EtcdCluster> {
