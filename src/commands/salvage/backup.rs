@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::evidence::Evidence;
 use crate::log::Start;
 use crate::member::Member;
+use crate::record::Files;
 use crate::replay::{self, Outcome};
 use crate::report::{BackupUse, Doubt, Report};
 use crate::scan::Pages;
@@ -41,12 +42,9 @@ pub(crate) fn open(path: &Path) -> Result<(File, Pages), DbError> {
 /// Writes the best that the member's files and the backup give.
 pub(crate) fn salvage(member: Member<'_>, pages: &Pages, output: &Output) -> Result<Report, Error> {
     let backup = Forest::of(pages);
-    let Evidence { files, database, .. } = member.evidence;
-
     let no_log = Entries::default();
-    let alone = Attempt::run(&backup, Evidence::read(files, &backup, &no_log, None)?)?;
-    let log = member.evidence.log.entries;
-    let joined = Attempt::run(&backup, Evidence::read(files, database, log, Some(&backup))?)?;
+    let alone = Attempt::alone(&backup, member.evidence.files, &no_log)?;
+    let joined = Attempt::joined(&backup, &member)?;
 
     let comparison =
         Comparison::of(&member, &pages.records, &alone.outcome.keys, &joined.outcome.log);
@@ -68,8 +66,19 @@ struct Attempt<'a> {
 }
 
 impl<'a> Attempt<'a> {
-    fn run(start: &Forest<'a>, evidence: Evidence<'a>) -> Result<Self, Error> {
-        Ok(Self { outcome: replay::from_file(start, &evidence)?, evidence })
+    fn alone(backup: &'a Forest<'a>, files: &'a Files, no_log: &'a Entries) -> Result<Self, Error> {
+        let evidence = Evidence::read(files, backup, no_log, None)?;
+        Ok(Self { outcome: replay::from_file(backup, &evidence)?, evidence })
+    }
+
+    fn joined(backup: &'a Forest<'a>, member: &Member<'a>) -> Result<Self, Error> {
+        let Evidence { files, database, log, .. } = &member.evidence;
+        let evidence = Evidence::read(files, database, log.entries, Some(backup))?;
+        let outcome = match &member.outcome {
+            Some(own) => replay::from_file_with_hints(backup, &evidence, &own.log.next_entries)?,
+            None => replay::from_file(backup, &evidence)?,
+        };
+        Ok(Self { outcome, evidence })
     }
 }
 
@@ -165,7 +174,11 @@ impl<'a> Candidates<'a> {
             Some(own) => {
                 let reaches_as_far = joined.keys.revision >= own.keys.revision;
                 let knows_as_much = joined.known_revisions() >= own.known_revisions();
-                joined.is_complete() || reaches_as_far && knows_as_much
+                // A replay with holes may count too many revisions: a request to create a lost key
+                // seems to succeed. So its higher revision does not outweigh the backup's keys.
+                let fills_holes = joined.lost_revisions() < own.lost_revisions()
+                    && joined.keys.uncertain.conflict.is_none();
+                joined.is_complete() || fills_holes || reaches_as_far && knows_as_much
             }
         }
     }

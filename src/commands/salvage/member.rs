@@ -12,6 +12,7 @@ use crate::buckets;
 use crate::evidence::Evidence;
 use crate::log::Start;
 use crate::replay::{self, Outcome};
+use crate::report::Doubt;
 
 /// What a member's own files give.
 pub(crate) struct Member<'a> {
@@ -32,9 +33,11 @@ impl<'a> Member<'a> {
         let is_complete = outcome.as_ref().is_some_and(Outcome::is_complete);
         if !is_complete && evidence.log.start == Start::Bootstrap {
             let from_log = replay::from_bootstrap(&evidence)?;
-            // Prefer the log's result only if it is complete, or the only one. etcd may have
-            // started a new log on an old database, and such a log lacks the database's keys.
-            if from_log.is_complete() || outcome.is_none() && from_log.keys.revision > 1 {
+            let is_better = match &outcome {
+                Some(from_database) => is_log_better(&from_log, from_database),
+                None => from_log.is_complete() || from_log.keys.revision > 1,
+            };
+            if is_better {
                 outcome = Some(from_log);
             }
         }
@@ -51,6 +54,17 @@ impl<'a> Member<'a> {
     pub(crate) fn revision(&self) -> i64 {
         self.outcome.as_ref().map_or(0, |outcome| outcome.keys.revision)
     }
+}
+
+/// Whether the replay of the whole log replaces the partial result from the database.
+///
+/// etcd may have started a new log on an old database, and such a log lacks the database's keys. So
+/// the log must fit all records and be readable to its end. It may still be in doubt about requests
+/// that etcd may have denied, which is better than losing the keys in the database's holes.
+fn is_log_better(from_log: &Outcome<'_>, from_database: &Outcome<'_>) -> bool {
+    let is_about_denial = |doubt: &Doubt| matches!(doubt, Doubt::MaybeDenied { .. });
+    let has_every_write = from_log.doubts.iter().all(is_about_denial);
+    from_log.is_complete() || has_every_write && from_database.lost_revisions() > 0
 }
 
 /// The most voters that the cluster may have had at the end, by the log or else by the database.

@@ -22,13 +22,14 @@ mod doubts;
 mod entries;
 mod records;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use self::align::{Alignment, Certainty};
 use crate::base;
 use crate::evidence::Evidence;
 use crate::keyspace::Keyspace;
+use crate::log::Position;
 use crate::report::{Doubt, Source};
 use crate::tree::Forest;
 
@@ -39,6 +40,9 @@ pub(crate) struct Outcome<'a> {
     pub(crate) doubts: Vec<Doubt>,
     pub(crate) log: LogFindings,
 }
+
+/// For each revision at which a replay was following the log, the entry that came next.
+pub(crate) type NextEntries = BTreeMap<i64, Position>;
 
 /// What following the log has shown.
 #[derive(Default)]
@@ -56,6 +60,8 @@ pub(crate) struct LogFindings {
     pub(crate) equals_backup_at: Option<i64>,
     /// The first revision in which the log wrote something other than the backup has.
     pub(crate) differs_from_backup_at: Option<i64>,
+    /// The hints for [`from_file_with_hints`].
+    pub(crate) next_entries: NextEntries,
     /// Whether a request was applied by [`Guess::Accepted`].
     has_guessed: bool,
 }
@@ -67,8 +73,13 @@ impl Outcome<'_> {
 
     /// The number of revisions that the keyspace accounts for.
     pub(crate) fn known_revisions(&self) -> i64 {
+        self.keys.revision.saturating_sub(self.lost_revisions())
+    }
+
+    /// The number of revisions in the keyspace's holes.
+    pub(crate) fn lost_revisions(&self) -> i64 {
         let holes = self.keys.uncertain.holes.iter().map(|hole| hole.count());
-        holes.fold(self.keys.revision, i64::saturating_sub)
+        holes.fold(0, i64::saturating_add)
     }
 }
 
@@ -77,11 +88,22 @@ pub(crate) fn from_file<'a>(
     forest: &Forest<'a>,
     evidence: &Evidence<'a>,
 ) -> io::Result<Outcome<'a>> {
+    from_file_with_hints(forest, evidence, &NextEntries::new())
+}
+
+/// Like [`from_file`], with `hints` from another replay of the same log. They are used only if the
+/// log cannot be aligned where the records end, as when a backup ends with a deletion. The other
+/// replay may have miscounted the revisions, so the result is then partial.
+pub(crate) fn from_file_with_hints<'a>(
+    forest: &Forest<'a>,
+    evidence: &Evidence<'a>,
+    hints: &NextEntries,
+) -> io::Result<Outcome<'a>> {
     let source = if forest.pages.is_backup() { Source::Backup } else { Source::Database };
     with_fitting_guess(|guess| {
         let mut keys = base::at_last_compaction(forest, evidence.files, &evidence.log)?;
         let alignment = align::find(&mut keys, evidence)?;
-        Replay::new(keys, evidence, guess).run(source, alignment)
+        Replay::new(keys, evidence, guess).run(source, alignment, hints)
     })
 }
 
@@ -89,8 +111,8 @@ pub(crate) fn from_file<'a>(
 pub(crate) fn from_bootstrap<'a>(evidence: &Evidence<'a>) -> io::Result<Outcome<'a>> {
     let alignment = Alignment { next: 0, certainty: Certainty::Confirmed, backup_revision: None };
     with_fitting_guess(|guess| {
-        Replay::new(Keyspace::empty(evidence.files), evidence, guess)
-            .run(Source::Log, Some(alignment))
+        let replay = Replay::new(Keyspace::empty(evidence.files), evidence, guess);
+        replay.run(Source::Log, Some(alignment), &NextEntries::new())
     })
 }
 
@@ -142,7 +164,12 @@ impl<'run, 'a> Replay<'run, 'a> {
         }
     }
 
-    fn run(mut self, source: Source, mut alignment: Option<Alignment>) -> io::Result<Outcome<'a>> {
+    fn run(
+        mut self,
+        source: Source,
+        mut alignment: Option<Alignment>,
+        hints: &NextEntries,
+    ) -> io::Result<Outcome<'a>> {
         loop {
             if let Some(alignment) = alignment {
                 self.follow_log(alignment)?;
@@ -150,6 +177,11 @@ impl<'run, 'a> Replay<'run, 'a> {
             let Some(next) = records::next_revision(&self.keys, self.evidence) else { break };
             next.apply(&mut self.keys, &self.evidence.log)?;
             alignment = align::find(&mut self.keys, self.evidence)?;
+        }
+        let has_unread_entries = alignment.is_none() && self.findings.ends_at.is_none();
+        if has_unread_entries && let Some(&next) = hints.get(&self.keys.revision) {
+            let hinted = Alignment { next, certainty: Certainty::Guessed, backup_revision: None };
+            self.follow_log(hinted)?;
         }
         records::note_lost_end(&mut self.keys, self.evidence);
         let doubts = self.doubts()?;

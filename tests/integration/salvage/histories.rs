@@ -6,7 +6,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use etcd_client::{AlarmAction, AlarmOptions, AlarmType, Client, DeleteOptions, Txn, TxnOp};
+use etcd_client::{
+    AlarmAction, AlarmOptions, AlarmType, Client, Compare, CompareOp, DeleteOptions, Txn, TxnOp,
+};
 use serde_json::Value;
 
 use super::commands::command;
@@ -15,6 +17,8 @@ use super::etcd::{Etcd, Keys, Program};
 use crate::doctor::harness::{Cluster, Member, operator, text};
 use crate::keeper::common::etcd_bin;
 
+const DATABASE: &str = "member/snap/db";
+const PAGE_BYTES: usize = 4096;
 const BUMP: &[&str] = &["--bump-revision=1000", "--mark-compacted"];
 /// Puts then reach the database only when a snapshot is saved, so the later ones are only in the log.
 const RARE_COMMITS: &[&str] = &["--backend-batch-interval=1h"];
@@ -86,6 +90,13 @@ impl Story {
         self.call(async |mut etcd| etcd.txn(Txn::new().and_then([TxnOp::txn(inner)])).await).is_ok()
     }
 
+    /// Puts a key unless it exists, and returns whether it was put.
+    fn create(&self, key: &str) -> bool {
+        let is_absent = Compare::mod_revision(key, CompareOp::Equal, 0);
+        let creation = Txn::new().when([is_absent]).and_then([TxnOp::put(key, "created", None)]);
+        self.call(async |mut etcd| etcd.txn(creation).await).unwrap().succeeded()
+    }
+
     fn saved(&self, name: &str) -> Saved {
         Saved { path: self.dir.path().join(name), state: self.etcd.keys(0).unwrap() }
     }
@@ -115,7 +126,25 @@ impl Story {
 
 impl Saved {
     fn without_database(self) -> Self {
-        fs::remove_file(self.path.join("member/snap/db")).unwrap();
+        fs::remove_file(self.path.join(DATABASE)).unwrap();
+        self
+    }
+
+    fn with_database_of(self, other: &Self) -> Self {
+        fs::copy(other.path.join(DATABASE), self.path.join(DATABASE)).unwrap();
+        self
+    }
+
+    /// Erases each page of the database that has this key.
+    fn without_pages_of(self, key: &str) -> Self {
+        let database = self.path.join(DATABASE);
+        let mut bytes = fs::read(&database).unwrap();
+        for page in bytes.chunks_mut(PAGE_BYTES) {
+            if page.windows(key.len()).any(|window| window == key.as_bytes()) {
+                page.fill(0);
+            }
+        }
+        fs::write(database, bytes).unwrap();
         self
     }
 
@@ -231,6 +260,43 @@ fn a_backup_that_ends_with_a_deletion_is_not_joined_at_a_later_one_of_that_key()
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_backup_that_ends_with_a_deletion_supplies_the_keys_of_a_lost_page() {
+    let story = Story::start();
+    story.put("old", 200);
+    let first = story.backup("first");
+    let story = story.restore(&first, &[]);
+    story.put("range", 3);
+    story.put("new", 3);
+    story.backup("commit");
+    let database = story.power_cut("committed");
+    story.delete("new/0", DeleteOptions::new());
+    let backup = story.compacted_backup("compacted");
+    story.delete("range/", DeleteOptions::new().with_prefix());
+    let after_deletion = story.power_cut("after-deletion");
+    // Without the lost page this request seems to succeed, and to take one more revision.
+    assert!(!story.create("old/0"));
+    for data in [after_deletion, story.power_cut("after-creation")] {
+        let data = data.with_database_of(&database).without_pages_of("old/0");
+        let result = data.salvage(Some(&backup));
+        result.has_state_of(&data).doubts(&["LogNotReplayed"]).calls_backup("Continued");
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_whole_log_supplies_the_keys_of_a_lost_page_although_a_request_is_in_doubt() {
+    let story = Story::start();
+    story.put("old", 200);
+    story.no_space(AlarmAction::Activate);
+    assert!(!story.nested_put());
+    story.backup("commit");
+    let result = story.power_cut("cut").without_pages_of("old/0").salvage(None);
+    // The nested put is kept too.
+    assert_eq!(result.doubts(&["MaybeDenied"]).json["keys"], 201);
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_copy_whose_log_ends_before_its_database_is_not_complete() {
     for story in [Story::start(), Story::start_restored()] {
         story.put("logged", 5);
@@ -240,8 +306,7 @@ fn a_copy_whose_log_ends_before_its_database_is_not_complete() {
         story.put("stored", 5);
         let stored = story.backup("stored");
         story.put("in-neither-file", 5);
-        let database = "member/snap/db";
-        fs::copy(story.power_cut("cut").path.join(database), torn.path.join(database)).unwrap();
+        let torn = torn.with_database_of(&story.power_cut("cut"));
         for backup in [None, Some(&earlier), Some(&stored)] {
             torn.salvage(backup).has_state_of(&stored).doubts(&["LogNotReplayed"]);
         }

@@ -43,6 +43,7 @@ impl Replay<'_, '_> {
     pub(super) fn follow_log(&mut self, alignment: Alignment) -> io::Result<()> {
         let log = &self.evidence.log;
         self.certainty = alignment.certainty;
+        self.findings.next_entries.insert(self.keys.revision, alignment.next);
         let mut position = alignment.next;
         while position < log.end()
             && !log.has_gap_before(position)
@@ -105,6 +106,7 @@ impl Replay<'_, '_> {
             }
         }
         self.keys.commit(&changes)?;
+        self.findings.next_entries.insert(revision, position + 1);
         Ok(ControlFlow::Continue(()))
     }
 
