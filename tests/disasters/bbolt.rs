@@ -79,6 +79,7 @@ impl Database {
     }
 
     /// The revision and the key of each record in any page, whether or not the tree leads there.
+    /// The mark of a compaction counts as a record without a key, because it shows its revision.
     pub fn records_left(&self) -> BTreeSet<(i64, Vec<u8>)> {
         let count = self.bytes.len() / self.page_size;
         let has_header = |page: &usize| number(&self.bytes, page * self.page_size, 8) == *page;
@@ -152,9 +153,11 @@ fn records_in(page: &[u8]) -> Vec<(i64, Vec<u8>)> {
         let [offset, name_size, value_size] = [4, 8, 12].map(|at| number(element, at, 4));
         let Some(content) = element.get(offset..offset + name_size + value_size) else { break };
         let (name, value) = content.split_at(name_size);
-        if name == b"key" {
-            // The bucket is stored inline while it is small.
+        if name == b"key" || name == b"meta" {
+            // A bucket is stored inline while it is small.
             records.extend(records_in(&value[HEADER..]));
+        } else if name.ends_with(b"CompactRev") {
+            records.push((revision(value), Vec::new()));
         } else if name.len() >= REVISION_BYTES && name[0] == 0 && name[8] == b'_' {
             let key = match value {
                 [KEY_FIELD, size, rest @ ..] => rest[..usize::from(*size)].to_vec(),

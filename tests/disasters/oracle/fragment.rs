@@ -11,6 +11,7 @@ use crate::world::backup::Contents;
 use crate::world::node::Node;
 
 pub struct Fragment<'a> {
+    node: &'a Node,
     truth: &'a Truth,
     /// The revision and the key of each record in the database.
     records: BTreeSet<(i64, Vec<u8>)>,
@@ -22,7 +23,7 @@ pub struct Fragment<'a> {
 
 impl<'a> Fragment<'a> {
     /// Returns `None` if the files give no key, so that nothing competes with a backup.
-    pub fn of(node: &Node, truth: &'a Truth) -> Option<Self> {
+    pub fn of(node: &'a Node, truth: &'a Truth) -> Option<Self> {
         let records = node.data.records_left.clone();
         // A log that starts at a restore has no state on which it could be replayed.
         if records.is_empty() && truth.last_restored().is_some() {
@@ -32,7 +33,7 @@ impl<'a> Fragment<'a> {
         let logged = log.map(|log| logged_revisions(log, node.data.reached, truth));
         let stored = records.iter().map(|(revision, _)| revision);
         let end = *stored.chain(logged.iter().flatten()).max()?;
-        Some(Self { truth, records, logged, end })
+        Some(Self { node, truth, records, logged, end })
     }
 
     /// Whether the fragment shows that a backup's state `best` is of its own history.
@@ -44,7 +45,7 @@ impl<'a> Fragment<'a> {
         let mut window =
             truth.ancestry(best).take_while(|state| contents.restorable.contains(state));
         let compared = window.find(|state| truth.revision(*state) == self.end).unwrap_or(best);
-        self.shares_write(compared, self.end) && !self.may_be_restored_from(compared)
+        self.shares_write(compared, self.end) && !may_be_restored_from(self.node, compared, truth)
     }
 
     /// Whether the fragment and the snapshot of a state both have a write of this revision.
@@ -62,14 +63,17 @@ impl<'a> Fragment<'a> {
         let before = &truth[truth.ancestry(state).nth(1)?].keyspace;
         before.keys.keys().rfind(|key| truth[state].keyspace.value(key).is_none())
     }
+}
 
-    /// A member that was just restored to a state has its records too, and a log without its writes.
-    /// One write shows nothing, because a client may repeat it after a restore.
-    fn may_be_restored_from(&self, state: StateId) -> bool {
-        let records = self.truth[state].keyspace.keys.values();
-        let revisions = BTreeSet::from_iter(records.map(|record| record.modified));
-        self.logged.as_ref().is_some_and(|logged| logged.intersection(&revisions).count() < 2)
-    }
+/// Whether too little of a damaged log is readable to rule out a restore to this state.
+///
+/// A member that was just restored to a state has its records too, and a log without its writes.
+/// One write shows nothing, because a client may repeat it after a restore.
+pub fn may_be_restored_from(node: &Node, state: StateId, truth: &Truth) -> bool {
+    let Some(log) = &node.data.log_before_damage else { return false };
+    let records = truth[state].keyspace.keys.values();
+    let revisions = BTreeSet::from_iter(records.map(|record| record.modified));
+    logged_revisions(log, node.data.reached, truth).intersection(&revisions).count() < 2
 }
 
 /// The revisions since the last restore, up to the first with a value that these bytes lack.

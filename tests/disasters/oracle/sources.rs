@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use super::Oracle;
-use super::fragment::Fragment;
+use super::fragment::{Fragment, may_be_restored_from};
 use crate::random::Random;
 use crate::truth::StateId;
 use crate::world::backup::Backup;
 use crate::world::node::Node;
+use crate::world::workload::LastRequest;
 
 impl Oracle<'_> {
     /// A member that lags or is damaged, or else any.
@@ -24,9 +25,28 @@ impl Oracle<'_> {
     pub(super) fn salvageable(&self, node: &Node, backups: &[&Backup]) -> Option<StateId> {
         let has_start = node.data.is_database_intact
             || self.truth.last_restored().is_none()
-            || self.current_states(backups).any(|state| self.overlaps_log(node, state));
+            || backups.iter().any(|backup| self.accounts_for_log(node, backup));
         let is_certain = node.data.is_log_intact && has_start && !self.world.has_ambiguous_request;
         is_certain.then_some(node.data.reached)
+    }
+
+    /// Whether a backup shares writes with the member's log, and shows where that log ends.
+    ///
+    /// The log cannot be replayed on a window that starts after its end. Its last request must then
+    /// be a put that the window still has, or else a restore may have abandoned the log's end.
+    fn accounts_for_log(&self, node: &Node, backup: &Backup) -> bool {
+        let Some(best) = self.current_states(&[backup]).next() else { return false };
+        let start = &self.truth[self.window_start(backup, best)].keyspace;
+        let log_end = self.truth.revision(node.data.reached);
+        let has_last_request = node.data.last_request == LastRequest::Put
+            && start.keys.values().any(|record| record.modified == log_end);
+        self.overlaps_log(node, best) && (start.revision <= log_end || has_last_request)
+    }
+
+    /// The first of the restorable states that lead to `last` without a gap.
+    fn window_start(&self, backup: &Backup, last: StateId) -> StateId {
+        let restorable = backup.contents(self.truth).restorable;
+        self.truth.ancestry(last).take_while(|state| restorable.contains(state)).last().unwrap()
     }
 
     /// The newest state of the newest history that these sources hold as a whole.
@@ -52,21 +72,28 @@ impl Oracle<'_> {
     /// Whether a member's files cannot show that a backup is of their history.
     pub(super) fn is_unproven(&self, node: &Node, backup: &Backup) -> bool {
         if node.data.is_log_intact || node.data.is_database_intact {
-            return self.is_ahead_without_overlap(node, backup);
+            return self.is_ahead_without_overlap(node, backup)
+                || self.may_be_restored_from_window(node, backup);
         }
         let contents = backup.contents(self.truth);
         let both = Fragment::of(node, self.truth).zip(contents.best(self.truth));
         both.is_some_and(|(fragment, best)| !fragment.overlaps(&contents, best))
     }
 
+    /// Whether a member with a damaged log looks as if it was restored to an earlier moment of the
+    /// backup.
+    fn may_be_restored_from_window(&self, node: &Node, backup: &Backup) -> bool {
+        let best = backup.contents(self.truth).best(self.truth);
+        node.data.in_database.zip(best).is_some_and(|(stored, best)| {
+            stored < best && may_be_restored_from(node, stored, self.truth)
+        })
+    }
+
     /// Whether the last window of a backup starts after the member's files end, and has none of the
     /// writes in its log.
     fn is_ahead_without_overlap(&self, node: &Node, backup: &Backup) -> bool {
-        let contents = backup.contents(self.truth);
-        let Some(best) = contents.best(self.truth) else { return false };
-        let window =
-            self.truth.ancestry(best).take_while(|state| contents.restorable.contains(state));
-        let start = window.map(|state| self.truth.revision(state)).min().unwrap();
+        let Some(best) = backup.contents(self.truth).best(self.truth) else { return false };
+        let start = self.truth.revision(self.window_start(backup, best));
         if !node.data.is_log_intact {
             return start > self.truth.revision(node.data.in_database.unwrap_or(node.data.reached));
         }

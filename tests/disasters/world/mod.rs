@@ -266,6 +266,7 @@ impl<'a> World<'a> {
             let new = Vec::from_iter(revisions.map_while(|at| etcd.client.keyspace_at(at)));
             new.into_iter().rev().for_each(|keyspace| self.truth.append(keyspace));
             node.data.reached = self.truth.newest();
+            node.data.last_request = self.workload.last_request;
         }
     }
 }

@@ -13,7 +13,7 @@ use etcd_operator_node::render::tls_flags;
 use serde_json::json;
 
 use super::client::Client;
-use super::workload::VALUE_PREFIX;
+use super::workload::{LastRequest, VALUE_PREFIX};
 use crate::bbolt::Database;
 use crate::binaries::etcd_bin;
 use crate::pki::Ca;
@@ -51,6 +51,7 @@ pub struct Node {
 pub struct Data {
     /// The last state that the member has served.
     pub reached: StateId,
+    pub last_request: LastRequest,
     /// The state in its database at the end of the sequence, if that is intact.
     pub in_database: Option<StateId>,
     pub is_database_intact: bool,
@@ -74,6 +75,7 @@ impl Data {
     pub fn intact(reached: StateId) -> Self {
         Self {
             reached,
+            last_request: LastRequest::Put,
             in_database: None,
             is_database_intact: true,
             records_left: BTreeSet::new(),

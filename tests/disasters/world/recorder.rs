@@ -16,6 +16,8 @@ use crate::wait::until;
 /// `snapshot save` gives etcd a few seconds to answer its first requests, which may be too few on a
 /// busy machine. A sequence starts it again at most so many times.
 const SLOW_STARTS: usize = 10;
+/// What `snapshot save` reports of an etcd that is slow, down, or killed during a request.
+const UNREACHABLE: [&str; 3] = ["no response within", "Connection refused", "transport error"];
 
 pub enum Recorder {
     Running(Process),
@@ -101,13 +103,13 @@ impl World<'_> {
     }
 
     /// Whether a failed command may be started again, because it has never reached etcd. The next
-    /// event may have killed etcd before the first request.
+    /// event may have killed etcd before or during the first request.
     fn excuse_slow_start(&mut self, log: &str) -> bool {
         self.slow_starts += 1;
         self.journal.count("failed start of snapshot save");
         let first_report = log.lines().find(|line| !line.starts_with("Warning: "));
         first_report.is_some_and(|line| line.starts_with("etcd-operator: "))
-            && (log.contains("no response within") || log.contains("Connection refused"))
+            && UNREACHABLE.iter().any(|symptom| log.contains(symptom))
             && self.slow_starts <= SLOW_STARTS
     }
 

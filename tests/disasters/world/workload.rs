@@ -14,14 +14,22 @@ pub const AMBIGUOUS_KEY: &[u8] = b"/nested";
 /// No lease expires during a test.
 const LEASE_SECONDS: i64 = 86_400;
 
+/// The kind of the latest request that names a key. A deletion is logged even if it deletes nothing.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum LastRequest {
+    Put,
+    Deletion,
+}
+
 pub struct Workload {
+    pub last_request: LastRequest,
     random: Random,
     values_made: usize,
 }
 
 impl Workload {
     pub fn new(random: Random) -> Self {
-        Self { random, values_made: 0 }
+        Self { last_request: LastRequest::Put, random, values_made: 0 }
     }
 
     /// Sends so many requests, of which the first is a put.
@@ -50,6 +58,7 @@ impl Workload {
     }
 
     fn put(&mut self, client: &Client, options: PutOptions) {
+        self.last_request = LastRequest::Put;
         let key = self.key();
         let value = self.value();
         client.call(async |mut etcd| {
@@ -58,17 +67,20 @@ impl Workload {
     }
 
     fn delete(&mut self, client: &Client) {
+        self.last_request = LastRequest::Deletion;
         let key = self.key();
         client.call(async |mut etcd| etcd.delete(&*key, None).await);
     }
 
     fn delete_range(&mut self, client: &Client) {
+        self.last_request = LastRequest::Deletion;
         let range = TxnOp::delete(self.prefix(), Some(DeleteOptions::new().with_prefix()));
         send(client, &Txn::new().and_then([range]));
     }
 
     /// A transaction whose outcome depends on the state.
     fn create_or_replace(&mut self, client: &Client) {
+        self.last_request = LastRequest::Put;
         let key = self.key();
         let replacement = TxnOp::put(format!("{key}/new"), self.value(), None);
         let transaction = Txn::new()
