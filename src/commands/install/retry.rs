@@ -139,11 +139,15 @@ pub(crate) async fn delete<K: Resource + Clone + Debug + DeserializeOwned>(
     let name = object.name_any();
     let same_object = Preconditions { uid: object.uid(), resource_version: None };
     let params = DeleteParams::background().preconditions(same_object);
-    match retried(|| api.delete(&name, &params)).await {
-        // 409 is the response to a different UID.
-        Err(kube::Error::Api(status)) if [404, 409].contains(&status.code) => Ok(()),
-        result => result.map(drop),
-    }
+    let conflict = match retried(|| api.delete(&name, &params)).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
+        Err(kube::Error::Api(status)) if status.code == 409 => kube::Error::Api(status),
+        result => return result.map(drop),
+    };
+    // 409 is the response to a different UID, but an admission webhook may send it too.
+    let current = retried(|| api.get_opt(&name)).await?;
+    let still_exists = current.is_some_and(|current| current.uid() == object.uid());
+    if still_exists { Err(conflict) } else { Ok(()) }
 }
 
 /// Deletes the object that has this name now, if there is one.
@@ -162,6 +166,10 @@ mod tests {
     use std::cell::RefCell;
     use std::future::ready;
     use std::io::{self, ErrorKind};
+
+    use axum::http::StatusCode;
+    use k8s_openapi::api::core::v1::ConfigMap;
+    use serde_json::json;
 
     use super::*;
 
@@ -188,5 +196,18 @@ mod tests {
         assert!(!succeeds_after(vec![refused()]).await);
         assert!(!succeeds_after(vec![response(500)]).await);
         assert!(!succeeds_after(vec![closed(), response(403)]).await);
+    }
+
+    #[tokio::test]
+    async fn a_conflict_fails_a_deletion_only_if_the_object_still_exists() {
+        let with_uid = |uid: &str| json!({"metadata": {"name": "map", "uid": uid}});
+        let stored = with_uid("stored").to_string();
+        let responses = axum::routing::get(stored).delete(StatusCode::CONFLICT);
+        let client = kube::Client::new(axum::Router::<()>::new().fallback(responses), "default");
+        let api = Api::<ConfigMap>::default_namespaced(client);
+        for (uid, is_gone) in [("stored", false), ("replaced", true)] {
+            let object = serde_json::from_value(with_uid(uid)).unwrap();
+            assert_eq!(delete(&api, &object).await.is_ok(), is_gone, "{uid}");
+        }
     }
 }

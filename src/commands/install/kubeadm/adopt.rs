@@ -325,6 +325,17 @@ impl AdoptArgs {
         let existing = retried(|| api.get_opt(name))
             .await
             .map_err(InstallError::api("cannot read the EtcdCluster"))?;
+        self.create_or_update(api, name, nodes, existing).await
+    }
+
+    /// Writes the request. Fails if it finds a release that was requested since `existing` was read.
+    async fn create_or_update(
+        &self,
+        api: &Api<EtcdCluster>,
+        name: &str,
+        nodes: usize,
+        existing: Option<EtcdCluster>,
+    ) -> Result<EtcdCluster, KubeadmError> {
         let earlier = existing.as_ref().and_then(|cluster| cluster.spec.kubeadm.as_ref());
         let status =
             existing.as_ref().and_then(|cluster| cluster.status.clone()).unwrap_or_default();
@@ -367,7 +378,9 @@ impl AdoptArgs {
                 ..keys.new_spec()
             };
             match retry::create(api, &EtcdCluster::new(name, spec), asks_to_stop).await {
-                Ok(Creation::Found(_)) => return Box::pin(self.request(api, name, nodes)).await,
+                Ok(Creation::Found(found)) => {
+                    return Box::pin(self.create_or_update(api, name, nodes, Some(found))).await;
+                }
                 Ok(Creation::Created(cluster)) => Ok(cluster),
                 Err(error) => Err(error),
             }
