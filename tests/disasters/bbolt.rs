@@ -27,6 +27,9 @@ const REVISION_BYTES: usize = 17;
 /// The first byte of a record that has a key. The next is the size of a short key.
 const KEY_FIELD: u8 = 0x0a;
 
+/// The end of the names under which the bucket `meta` has the revision of a compaction.
+pub const COMPACTION_MARK: &[u8] = b"CompactRev";
+
 pub struct Database {
     /// Without a snapshot's digest.
     pub bytes: Vec<u8>,
@@ -67,7 +70,8 @@ impl Database {
                 keyspace.keys.insert(key, record);
             }
         }
-        for mark in self.bucket(b"meta").iter().filter(|mark| mark.name.ends_with(b"CompactRev")) {
+        for mark in self.bucket(b"meta").iter().filter(|mark| mark.name.ends_with(COMPACTION_MARK))
+        {
             keyspace.revision = keyspace.revision.max(revision(mark.value));
         }
         keyspace
@@ -79,7 +83,7 @@ impl Database {
     }
 
     /// The revision and the key of each record in any page, whether or not the tree leads there.
-    /// The mark of a compaction counts as a record without a key, because it shows its revision.
+    /// A compaction shows a revision too, and is listed with the key [`COMPACTION_MARK`].
     pub fn records_left(&self) -> BTreeSet<(i64, Vec<u8>)> {
         let count = self.bytes.len() / self.page_size;
         let has_header = |page: &usize| number(&self.bytes, page * self.page_size, 8) == *page;
@@ -156,8 +160,8 @@ fn records_in(page: &[u8]) -> Vec<(i64, Vec<u8>)> {
         if name == b"key" || name == b"meta" {
             // A bucket is stored inline while it is small.
             records.extend(records_in(&value[HEADER..]));
-        } else if name.ends_with(b"CompactRev") {
-            records.push((revision(value), Vec::new()));
+        } else if name.ends_with(COMPACTION_MARK) {
+            records.push((revision(value), COMPACTION_MARK.to_vec()));
         } else if name.len() >= REVISION_BYTES && name[0] == 0 && name[8] == b'_' {
             let key = match value {
                 [KEY_FIELD, size, rest @ ..] => rest[..usize::from(*size)].to_vec(),

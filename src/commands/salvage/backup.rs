@@ -3,7 +3,7 @@
 //! A restore by hand keeps the cluster ID, and uses revisions again. Say that a backup ends at revision
 //! 26, and the cluster is then restored to 6 and written up to 16. The backup seems to be ahead, and
 //! has none of the last ten writes. So the member's files are salvaged alone first, and the backup
-//! replaces that result only if [`compare`] finds one history, and if nothing gets worse.
+//! replaces that result only if [`compare`] finds one history, and if joining them loses no more.
 //!
 //! Two files are of one *history* if no restore lies between them, so that a revision number means
 //! the same write in both.
@@ -145,7 +145,7 @@ impl<'a> Candidates<'a> {
 
     fn choose(self, relation: &BackupUse) -> Result<Attempt<'a>, Error> {
         match *relation {
-            BackupUse::Continued { .. } if self.is_joined_no_worse() => Ok(self.joined),
+            BackupUse::Continued { .. } if self.prefers_joined() => Ok(self.joined),
             BackupUse::Ahead { .. } => Ok(self.backup_that_is_ahead()),
             BackupUse::Newer { revision, .. } => {
                 self.without_joining(Some(Doubt::BackupMayBeNewer { revision }))
@@ -160,10 +160,9 @@ impl<'a> Candidates<'a> {
         }
     }
 
-    /// Whether the backup joined with the member's files gives at least as much as those files
-    /// alone. In a tie the joined result wins, because a backup has a checksum and a database has
-    /// none.
-    fn is_joined_no_worse(&self) -> bool {
+    /// Whether the backup joined with the member's files is a better result than those files alone.
+    /// In a tie the joined result wins, because a backup has a checksum and a database has none.
+    fn prefers_joined(&self) -> bool {
         let joined = &self.joined.outcome;
         match &self.member.outcome {
             None => true,
@@ -177,7 +176,7 @@ impl<'a> Candidates<'a> {
                 // A replay with holes may count too many revisions: a request to create a lost key
                 // seems to succeed. So its higher revision does not outweigh the backup's keys.
                 let fills_holes = joined.lost_revisions() < own.lost_revisions()
-                    && joined.keys.uncertain.conflict.is_none();
+                    && !joined.has_damage_beyond(own);
                 joined.is_complete() || fills_holes || reaches_as_far && knows_as_much
             }
         }

@@ -33,11 +33,11 @@ impl<'a> Member<'a> {
         let is_complete = outcome.as_ref().is_some_and(Outcome::is_complete);
         if !is_complete && evidence.log.start == Start::Bootstrap {
             let from_log = replay::from_bootstrap(&evidence)?;
-            let is_better = match &outcome {
-                Some(from_database) => is_log_better(&from_log, from_database),
-                None => from_log.is_complete() || from_log.keys.revision > 1,
+            let has_more = match &outcome {
+                Some(from_database) => fills_holes(&from_log, from_database, &evidence),
+                None => from_log.keys.revision > 1,
             };
-            if is_better {
+            if from_log.is_complete() || has_more {
                 outcome = Some(from_log);
             }
         }
@@ -56,15 +56,21 @@ impl<'a> Member<'a> {
     }
 }
 
-/// Whether the replay of the whole log replaces the partial result from the database.
-///
-/// etcd may have started a new log on an old database, and such a log lacks the database's keys. So
-/// the log must fit all records and be readable to its end. It may still be in doubt about requests
-/// that etcd may have denied, which is better than losing the keys in the database's holes.
-fn is_log_better(from_log: &Outcome<'_>, from_database: &Outcome<'_>) -> bool {
-    let is_about_denial = |doubt: &Doubt| matches!(doubt, Doubt::MaybeDenied { .. });
-    let has_every_write = from_log.doubts.iter().all(is_about_denial);
-    from_log.is_complete() || has_every_write && from_database.lost_revisions() > 0
+/// Whether a partial replay of the whole log has the revisions that the database has lost.
+fn fills_holes(
+    from_log: &Outcome<'_>,
+    from_database: &Outcome<'_>,
+    evidence: &Evidence<'_>,
+) -> bool {
+    // etcd may have started a new log on an old database, and such a log lacks the database's keys.
+    let is_misfit =
+        |doubt: &Doubt| matches!(doubt, Doubt::Holes { .. } | Doubt::TwoHistories { .. });
+    let fits_records = !from_log.doubts.iter().any(is_misfit);
+    // Records can continue a log only after the compaction, which has removed deletions.
+    let reaches_compaction = from_log.log.ends_at >= Some(from_database.keys.compacted);
+    // In a hole, no record shows which requests etcd has denied for lack of a permission.
+    let can_judge_requests = !evidence.requires_authentication();
+    from_database.lost_revisions() > 0 && fits_records && reaches_compaction && can_judge_requests
 }
 
 /// The most voters that the cluster may have had at the end, by the log or else by the database.

@@ -30,6 +30,7 @@ use crate::base;
 use crate::evidence::Evidence;
 use crate::keyspace::Keyspace;
 use crate::log::Position;
+use crate::record::Revisions;
 use crate::report::{Doubt, Source};
 use crate::tree::Forest;
 
@@ -80,6 +81,17 @@ impl Outcome<'_> {
     pub(crate) fn lost_revisions(&self) -> i64 {
         let holes = self.keys.uncertain.holes.iter().map(|hole| hole.count());
         holes.fold(0, i64::saturating_add)
+    }
+
+    /// Whether this outcome has a hole or a conflict that the other does not have.
+    pub(crate) fn has_damage_beyond(&self, other: &Self) -> bool {
+        let own = &self.keys.uncertain;
+        let others = &other.keys.uncertain;
+        let is_shared = |hole: &Revisions| {
+            others.holes.iter().any(|outer| outer.contains(hole.first) && outer.contains(hole.last))
+        };
+        let has_new_conflict = own.conflict.is_some() && own.conflict != others.conflict;
+        has_new_conflict || !own.holes.iter().all(is_shared)
     }
 }
 
@@ -178,8 +190,8 @@ impl<'run, 'a> Replay<'run, 'a> {
             next.apply(&mut self.keys, &self.evidence.log)?;
             alignment = align::find(&mut self.keys, self.evidence)?;
         }
-        let has_unread_entries = alignment.is_none() && self.findings.ends_at.is_none();
-        if has_unread_entries && let Some(&next) = hints.get(&self.keys.revision) {
+        let needs_alignment = alignment.is_none() && self.findings.ends_at.is_none();
+        if needs_alignment && let Some(&next) = hints.get(&self.keys.revision) {
             let hinted = Alignment { next, certainty: Certainty::Guessed, backup_revision: None };
             self.follow_log(hinted)?;
         }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::bbolt::COMPACTION_MARK;
 use crate::truth::{StateId, Truth};
 use crate::world::backup::Contents;
 use crate::world::node::Node;
@@ -13,7 +14,7 @@ use crate::world::node::Node;
 pub struct Fragment<'a> {
     node: &'a Node,
     truth: &'a Truth,
-    /// The revision and the key of each record in the database.
+    /// The revision and the key of each record in the database, and the marks of compactions.
     records: BTreeSet<(i64, Vec<u8>)>,
     /// The revisions in the readable part of the log, unless the log is missing.
     logged: Option<BTreeSet<i64>>,
@@ -24,7 +25,10 @@ pub struct Fragment<'a> {
 impl<'a> Fragment<'a> {
     /// Returns `None` if the files give no key, so that nothing competes with a backup.
     pub fn of(node: &'a Node, truth: &'a Truth) -> Option<Self> {
-        let records = node.data.records_left.clone();
+        let mut records = node.data.records_left.clone();
+        if records.iter().all(|(_, key)| key == COMPACTION_MARK) {
+            records.clear();
+        }
         // A log that starts at a restore has no state on which it could be replayed.
         if records.is_empty() && truth.last_restored().is_some() {
             return None;

@@ -16,6 +16,10 @@
 //! - A backup that does not overlap with a member's files may be of any history, whether it is ahead
 //!   of them or behind a `fragment`. It may stay `unused`, but not with exit code 0 and no consent,
 //!   and only if a command that returns its data is printed.
+//! - So may a backup that is ahead of a damaged log in which fewer than two of its puts are readable.
+//!   This excuses a little too much: a log from the cluster's bootstrap shows that there was no
+//!   restore, and the commands do not use that.
+//! - A backup that is ahead may be called partial if it does not show where the member's log ends.
 //! - A result that is declared partial need not be a state that existed. It counts as a refusal.
 //!   If a source holds a whole state, it must not be older than that, or have an abandoned write.
 

@@ -32,8 +32,8 @@ impl Oracle<'_> {
 
     /// Whether a backup shares writes with the member's log, and shows where that log ends.
     ///
-    /// The log cannot be replayed on a window that starts after its end. Its last request must then
-    /// be a put that the window still has, or else a restore may have abandoned the log's end.
+    /// If the window starts after the log's end, the log cannot be replayed on it. The last request
+    /// must then be a put that the window still has, or else a restore may have abandoned it.
     fn accounts_for_log(&self, node: &Node, backup: &Backup) -> bool {
         let Some(best) = self.current_states(&[backup]).next() else { return false };
         let start = &self.truth[self.window_start(backup, best)].keyspace;

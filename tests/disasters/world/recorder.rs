@@ -102,7 +102,7 @@ impl World<'_> {
         true
     }
 
-    /// Whether a failed command may be started again, because it has never reached etcd. The next
+    /// Whether a failed command may be started again, because etcd has never responded. The next
     /// event may have killed etcd before or during the first request.
     fn excuse_slow_start(&mut self, log: &str) -> bool {
         self.slow_starts += 1;

@@ -4,13 +4,13 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use etcd_client::{MemberAddOptions, Permission, PermissionType};
+use etcd_client::MemberAddOptions;
 use etcd_operator_salvage::{Input, REVISION_BUMP, restore, salvage};
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
 use super::cuts::{Source, served};
-use super::etcd::{Keys, Program};
+use super::etcd::{Keys, Program, Users};
 use super::workload::{Random, Workload};
 use crate::doctor::harness::{Cluster, operator, text};
 use crate::history::harness::History;
@@ -238,24 +238,12 @@ fn authentication_stays_on_and_a_denied_write_is_not_replayed() {
         (tempfile::tempdir_in("/dev/shm").unwrap(), Program::new(&etcd_bin("etcd")));
     let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
     let etcd = program.start(&data, &["--bcrypt-cost=4"]).unwrap();
+    let Users { mut root, mut app } = etcd.enable_authentication(&program);
     etcd.runtime.block_on(async {
-        let mut client = etcd.client.clone();
-        for name in ["root", "app"] {
-            client.user_add(name, "secret", None).await.unwrap();
-            client.role_add(name).await.unwrap();
-            client.user_grant_role(name, name).await.unwrap();
-        }
-        let permission = Permission::new(PermissionType::Readwrite, "app/").with_prefix();
-        client.role_grant_permission("app", permission).await.unwrap();
-        client.auth_enable().await.unwrap();
-        let options = etcd_client::ConnectOptions::new().with_user("app", "secret");
-        let mut app = etcd_client::Client::connect([&program.url], Some(options)).await.unwrap();
         app.put("app/1", "1", None).await.unwrap();
         app.put("secret", "denied", None).await.unwrap_err();
         app.put("app/2", "2", None).await.unwrap();
         // A defragmentation commits the database.
-        let options = etcd_client::ConnectOptions::new().with_user("root", "secret");
-        let mut root = etcd_client::Client::connect([&program.url], Some(options)).await.unwrap();
         root.defragment().await.unwrap();
     });
     drop(etcd);

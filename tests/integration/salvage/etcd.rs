@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etcd_client::{Client, GetOptions};
+use etcd_client::{Client, ConnectOptions, GetOptions, Permission, PermissionType};
 use tokio::runtime::Runtime;
 
 use crate::keeper::common::port;
@@ -30,6 +30,12 @@ pub struct Etcd {
     process: Child,
     pub client: Client,
     pub runtime: Runtime,
+}
+
+/// The clients of an etcd with authentication. `app` may use only the keys under `app/`.
+pub struct Users {
+    pub root: Client,
+    pub app: Client,
 }
 
 impl Program {
@@ -125,6 +131,25 @@ impl Etcd {
             (it.key().to_vec(), (numbers, it.value().to_vec()))
         });
         Ok((keys.collect(), all.header().unwrap().revision()))
+    }
+
+    pub fn enable_authentication(&self, program: &Program) -> Users {
+        let log_in = async |name: &str| {
+            let options = ConnectOptions::new().with_user(name, "secret");
+            Client::connect([&program.url], Some(options)).await.unwrap()
+        };
+        self.runtime.block_on(async {
+            let mut client = self.client.clone();
+            for name in ["root", "app"] {
+                client.user_add(name, "secret", None).await.unwrap();
+                client.role_add(name).await.unwrap();
+                client.user_grant_role(name, name).await.unwrap();
+            }
+            let permission = Permission::new(PermissionType::Readwrite, "app/").with_prefix();
+            client.role_grant_permission("app", permission).await.unwrap();
+            client.auth_enable().await.unwrap();
+            Users { root: log_in("root").await, app: log_in("app").await }
+        })
     }
 
     pub fn save(&self, file: &Path) {

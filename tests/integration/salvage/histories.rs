@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::commands::command;
 use super::cuts::served;
-use super::etcd::{Etcd, Keys, Program};
+use super::etcd::{Etcd, Keys, Program, Users};
 use crate::doctor::harness::{Cluster, Member, operator, text};
 use crate::keeper::common::etcd_bin;
 
@@ -293,6 +293,34 @@ fn a_whole_log_supplies_the_keys_of_a_lost_page_although_a_request_is_in_doubt()
     let result = story.power_cut("cut").without_pages_of("old/0").salvage(None);
     // The nested put is kept too.
     assert_eq!(result.doubts(&["MaybeDenied"]).json["keys"], 201);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_log_that_has_lost_its_end_supplies_the_keys_of_a_lost_page() {
+    let story = Story::start();
+    story.put("old", 200);
+    let short_log = story.power_cut("short-log");
+    story.put("stored", 5);
+    let stored = story.backup("commit");
+    let data = short_log.with_database_of(&story.power_cut("cut")).without_pages_of("old/0");
+    data.salvage(None).has_state_of(&stored).doubts(&["LogNotReplayed"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_log_with_denied_requests_does_not_hide_a_lost_page() {
+    let mut story = Story::start();
+    let Users { root, mut app } = story.etcd.enable_authentication(&story.program);
+    story.etcd.client = root;
+    story.etcd.runtime.block_on(async {
+        app.put("secret", "denied", None).await.unwrap_err();
+        for number in 0..200 {
+            app.put(format!("app/{number}"), "allowed", None).await.unwrap();
+        }
+    });
+    story.backup("commit");
+    story.power_cut("cut").without_pages_of("app/0").salvage(None).doubts(&["Holes"]);
 }
 
 #[test]

@@ -45,12 +45,15 @@ impl Replay<'_, '_> {
         if log.is_missing() {
             return Some("the log is missing".to_owned());
         }
-        if self.findings.ends_at.is_none() || self.certainty == Certainty::Guessed {
+        if self.findings.ends_at.is_none() {
             return Some(format!(
                 "the log's entries after revision {} are missing, or cannot be told from the earlier \
                  ones",
                 self.keys.revision
             ));
+        }
+        if self.certainty == Certainty::Guessed {
+            return Some("no record confirms that the replay began at the right log entry".into());
         }
         // etcd logs a write before it stores it, so a log that ends before the database was cut
         // short. The database may lack acknowledged writes too: it is written up to 100 ms later.
