@@ -56,8 +56,11 @@ impl<'a> Fragment<'a> {
     fn shares_write(&self, state: StateId, revision: i64) -> bool {
         let keys = self.truth[state].keyspace.keys.iter();
         let puts = keys.filter(|(_, record)| record.modified == revision).map(|(key, _)| key);
-        // A snapshot has no deletion, except as its last record.
-        let deletion = self.last_deleted(state).filter(|_| self.truth.revision(state) == revision);
+        // A snapshot has no deletion, except as its last record. The clients' transactions delete
+        // before they put.
+        let ends_with_deletion =
+            self.truth.revision(state) == revision && puts.clone().count() == 0;
+        let deletion = self.last_deleted(state).filter(|_| ends_with_deletion);
         let is_logged = self.logged.as_ref().is_some_and(|logged| logged.contains(&revision));
         puts.chain(deletion).any(|key| is_logged || self.records.contains(&(revision, key.clone())))
     }
