@@ -8,7 +8,7 @@ use std::process::Command;
 use etcd_operator_backup::Name;
 
 use super::commands::{Recorder, record, snapshot, text};
-use super::harness::{History, State, assert_serves};
+use super::harness::{History, State, assert_serves, runtime};
 use super::stored::{KEY, keys};
 use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::{etcd_bin, wait_for};
@@ -93,6 +93,13 @@ impl Scene {
         self.recorder = None;
     }
 
+    fn damage_snapshot(&self, name: &Name) {
+        let file = self.history.path().join(name.data());
+        let mut bytes = fs::read(&file).unwrap();
+        bytes.reverse();
+        fs::write(file, bytes).unwrap();
+    }
+
     fn restore_by_hand(&mut self, flags: &[&str]) {
         self.cluster.members[0].stop();
         let Member { root, peer, .. } = self.member();
@@ -165,14 +172,30 @@ fn list_names_a_time_for_revisions_that_a_damaged_later_history_has_too() {
     scene.put("later", 30, "value");
     scene.stop_recorder();
     let newest = scene.history.catalog().backups.pop().unwrap();
-    let file = scene.history.path().join(newest.name.data());
-    let mut bytes = fs::read(&file).unwrap();
-    bytes.reverse();
-    fs::write(file, bytes).unwrap();
+    scene.damage_snapshot(&newest.name);
 
     let listed = snapshot(&["list", scene.dir()], 0, "has the revisions 8 to 26 too");
     let (_, end) = listed.split_once("ends at --to ").unwrap();
     scene.gets(&["--to", end.lines().next().unwrap()], &old);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_first_time_after_a_snapshot_is_restored_although_the_earlier_snapshot_is_damaged() {
+    let mut scene = Scene::start(Storage::Plain);
+    let earlier = scene.history.catalog().backups.remove(0);
+    scene.put("old", 2, "value");
+    // The next segment has just been opened after this, so the snapshot falls into it.
+    scene.until_recorded();
+    let expected = scene.put("new", 2, "value");
+    snapshot(&["save", scene.dir(), "--endpoint", &scene.member().url], 0, "");
+    scene.stop_recorder();
+    scene.damage_snapshot(&earlier.name);
+
+    let mut intact = scene.history.catalog();
+    runtime().block_on(intact.drop_damaged(&scene.history.store())).unwrap();
+    let start = intact.windows()[0].from.to_jiff().unwrap();
+    scene.gets(&["--to", &start.to_string()], &expected);
 }
 
 #[test]

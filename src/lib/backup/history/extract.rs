@@ -52,7 +52,7 @@ pub async fn extract_end(
 ) -> Result<Extracted, Error> {
     let work = &Extraction::new(store, out, space)?;
     let folded = despite_merges(|| async move {
-        work.fold_revision(Catalog::of(store).await?, &end.window, end.revision).await
+        work.fold_in(Catalog::of(store).await?, &end.window, Moment::Revision(end.revision)).await
     });
     Ok(folded.await?.keep(out)?)
 }
@@ -127,36 +127,25 @@ impl<'a> Extraction<'a> {
             return Err(Error::Damaged(why));
         }
         let window = catalog.window_of(moment, zone)?;
-        match moment {
-            Moment::Latest => {
-                self.check_late_snapshot(&catalog, &window).await?;
-                self.fold_revision(catalog, &window, window.last).await
-            }
-            Moment::Revision(revision) => self.fold_revision(catalog, &window, revision).await,
-            Moment::Time(_) => self.fold_first(catalog.chains_in(&window, moment)).await,
+        if moment == Moment::Latest {
+            self.check_late_snapshot(&catalog, &window).await?;
         }
+        self.fold_in(catalog, &window, moment).await
     }
 
-    async fn fold_revision(
+    /// Folds a moment of this window, and looks for a way around any damaged file.
+    async fn fold_in(
         &self,
         mut catalog: Catalog,
         window: &Window,
-        revision: i64,
+        moment: Moment,
     ) -> Result<Folded, Error> {
-        let moment = Moment::Revision(revision);
         let why = match self.fold_first(catalog.chains_in(window, moment)).await {
             Err(Error::Damaged(why)) => why,
             result => return result,
         };
-        // Look for a way around the damaged file. Another recorder's segments may have the same
-        // revisions intact, and so may a later snapshot.
         catalog.drop_damaged(self.store).await?;
-        let mut detours = Vec::new();
-        if !catalog.damaged_segments.is_empty() {
-            detours = catalog.chains_in(window, moment);
-        }
-        detours.extend(catalog.chain_back(window, revision));
-        match self.fold_first(detours).await {
+        match self.fold_first(catalog.detours(window, moment)).await {
             Ok(mut folded) => {
                 folded.extracted.skipped = vec![why];
                 Ok(folded)

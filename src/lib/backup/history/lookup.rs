@@ -136,6 +136,36 @@ impl Catalog {
         self.chains_to_revision(&end.window.tag, end.revision)
     }
 
+    /// The chains that are left to try after [`Self::drop_damaged`]. `window` is from before that.
+    pub(super) fn detours(&self, window: &Window, moment: Moment) -> Vec<Chain> {
+        match moment {
+            Moment::Latest => self.detours_to_revision(window, window.last),
+            Moment::Revision(revision) => self.detours_to_revision(window, revision),
+            Moment::Time(time) => self.detours_to_time(window, time),
+        }
+    }
+
+    /// Another recorder's segments may have the same revisions intact, and so may a later snapshot.
+    fn detours_to_revision(&self, window: &Window, revision: i64) -> Vec<Chain> {
+        let mut detours = Vec::new();
+        if !self.damaged_segments.is_empty() {
+            detours = self.chains_to_revision(&window.tag, revision);
+        }
+        detours.extend(self.chain_back(window, revision));
+        detours
+    }
+
+    /// A time is looked up again in the intact parts of the window, which `snapshot list` shows. Such
+    /// a part may start at a snapshot that was taken while the segment with this time was open.
+    fn detours_to_time(&self, window: &Window, time: Timestamp) -> Vec<Chain> {
+        let intact_part = self.windows().into_iter().rfind(|part| {
+            let is_inside =
+                part.tag == window.tag && window.has(part.first) && window.has(part.last);
+            is_inside && part.distance(Moment::Time(time)) == 0
+        });
+        intact_part.map(|part| self.chains_to_time(&part, time)).unwrap_or_default()
+    }
+
     fn chains_to_revision(&self, tag: &str, revision: i64) -> Vec<Chain> {
         let chains =
             self.backups_of(tag).rev().filter_map(|snapshot| self.chain(snapshot, revision));
@@ -176,7 +206,7 @@ impl Catalog {
     }
 
     /// The window's next snapshot after a revision, which has that revision unless it was compacted.
-    pub(super) fn chain_back(&self, window: &Window, revision: i64) -> Option<Chain> {
+    fn chain_back(&self, window: &Window, revision: i64) -> Option<Chain> {
         let next =
             self.backups_of(&window.tag).find(|backup| backup.manifest.revision > revision)?;
         window.has(next.manifest.revision).then(|| Chain::new(next, &[], revision))
