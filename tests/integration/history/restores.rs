@@ -185,10 +185,12 @@ fn the_first_time_after_a_snapshot_is_restored_although_the_earlier_snapshot_is_
     let mut scene = Scene::start(Storage::Plain);
     let earlier = scene.history.catalog().backups.remove(0);
     scene.put("old", 2, "value");
-    // The next segment has just been opened after this, so the snapshot falls into it.
+    // A new segment begins when this wait ends, and stays open while the snapshot is taken.
     scene.until_recorded();
     let expected = scene.put("new", 2, "value");
     snapshot(&["save", scene.dir(), "--endpoint", &scene.member().url], 0, "");
+    let is_one_window = || (scene.history.catalog().windows().len() == 1).then_some(());
+    wait_for("the segment that leads to the snapshot", String::new, is_one_window);
     scene.stop_recorder();
     scene.damage_snapshot(&earlier.name);
 
