@@ -10,7 +10,9 @@ use etcd_client::{DeleteOptions, GetOptions, PutOptions, Txn, TxnOp};
 use etcd_operator_backup::history::{
     self, Budget, Cap, Catalog, Extracted, Moment, Notice, Recorder, Source, extract,
 };
-use etcd_operator_backup::{Bucket, DiskReserve, Error, FileSystem, Identities, SpaceError, Store};
+use etcd_operator_backup::{
+    Bucket, DiskReserve, Error, FileSystem, Identities, Name, SpaceError, Store,
+};
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
@@ -133,6 +135,13 @@ impl History {
 
     pub fn catalog(&self) -> Catalog {
         runtime().block_on(Catalog::of(&self.store())).unwrap()
+    }
+
+    pub fn damage_snapshot(&self, name: &Name) {
+        let file = self.path().join(name.data());
+        let mut bytes = std::fs::read(&file).unwrap();
+        bytes.reverse();
+        std::fs::write(file, bytes).unwrap();
     }
 
     /// Waits until this revision can be restored.

@@ -3,6 +3,7 @@
 
 mod bench;
 pub mod commands;
+mod damage;
 mod encryption;
 pub mod faults;
 mod fold;

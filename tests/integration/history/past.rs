@@ -59,7 +59,7 @@ fn compact_and_take_snapshot(history: &History, member: &Member) -> i64 {
     revision
 }
 
-fn take_snapshot(history: &History, member: &Member, request: &Request) {
+pub fn take_snapshot(history: &History, member: &Member, request: &Request) {
     runtime().block_on(async {
         let etcd = EtcdClient::like_etcdctl(&member.url, None).await.unwrap();
         take(&etcd, &history.store(), &NoLimit, request, now(), &Progress::default())

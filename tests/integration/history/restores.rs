@@ -8,7 +8,7 @@ use std::process::Command;
 use etcd_operator_backup::Name;
 
 use super::commands::{Recorder, record, snapshot, text};
-use super::harness::{History, State, assert_serves, runtime};
+use super::harness::{History, State, assert_serves};
 use super::stored::{KEY, keys};
 use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::{etcd_bin, wait_for};
@@ -93,13 +93,6 @@ impl Scene {
         self.recorder = None;
     }
 
-    fn damage_snapshot(&self, name: &Name) {
-        let file = self.history.path().join(name.data());
-        let mut bytes = fs::read(&file).unwrap();
-        bytes.reverse();
-        fs::write(file, bytes).unwrap();
-    }
-
     fn restore_by_hand(&mut self, flags: &[&str]) {
         self.cluster.members[0].stop();
         let Member { root, peer, .. } = self.member();
@@ -172,32 +165,11 @@ fn list_names_a_time_for_revisions_that_a_damaged_later_history_has_too() {
     scene.put("later", 30, "value");
     scene.stop_recorder();
     let newest = scene.history.catalog().backups.pop().unwrap();
-    scene.damage_snapshot(&newest.name);
+    scene.history.damage_snapshot(&newest.name);
 
     let listed = snapshot(&["list", scene.dir()], 0, "has the revisions 8 to 26 too");
     let (_, end) = listed.split_once("ends at --to ").unwrap();
     scene.gets(&["--to", end.lines().next().unwrap()], &old);
-}
-
-#[test]
-#[ignore = "needs etcd"]
-fn the_first_time_after_a_snapshot_is_restored_although_the_earlier_snapshot_is_damaged() {
-    let mut scene = Scene::start(Storage::Plain);
-    let earlier = scene.history.catalog().backups.remove(0);
-    scene.put("old", 2, "value");
-    // A new segment begins when this wait ends, and stays open while the snapshot is taken.
-    scene.until_recorded();
-    let expected = scene.put("new", 2, "value");
-    snapshot(&["save", scene.dir(), "--endpoint", &scene.member().url], 0, "");
-    let is_one_window = || (scene.history.catalog().windows().len() == 1).then_some(());
-    wait_for("the segment that leads to the snapshot", String::new, is_one_window);
-    scene.stop_recorder();
-    scene.damage_snapshot(&earlier.name);
-
-    let mut intact = scene.history.catalog();
-    runtime().block_on(intact.drop_damaged(&scene.history.store())).unwrap();
-    let start = intact.windows()[0].from.to_jiff().unwrap();
-    scene.gets(&["--to", &start.to_string()], &expected);
 }
 
 #[test]
