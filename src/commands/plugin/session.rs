@@ -277,9 +277,10 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn an_unreachable_api_refers_the_user_to_a_control_plane_node() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("https://{}", listener.local_addr().unwrap());
-        drop(listener);
+        // A socket that does not listen refuses connections, and keeps other tests off its port.
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let url = format!("https://{}", socket.local_addr().unwrap());
         let error = session(&url).await.cluster().await.unwrap_err().to_string();
         let expected = format!(
             "the Kubernetes API at {url} is unreachable: Connection refused (os error 111)

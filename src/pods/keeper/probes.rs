@@ -117,13 +117,8 @@ mod tests {
     use super::*;
 
     fn get(port: u16, path: &str) -> String {
-        let mut stream = loop {
-            if let Ok(stream) = TcpStream::connect((Ipv4Addr::LOCALHOST, port)) {
-                break stream;
-            }
-            std::thread::yield_now();
-        };
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
+        let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+        stream.write_all(format!("GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").as_bytes()).unwrap();
         let mut response = String::new();
         stream.read_to_string(&mut response).unwrap();
         response
@@ -131,10 +126,13 @@ mod tests {
 
     #[test]
     fn liveness_is_the_keepers_and_readiness_is_etcds() {
-        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        // The listener is not closed and opened again. Another test's child process could hold a
+        // copy of the closed one until its `exec`, which would reset a waiting connection.
+        let listener = listen(0).unwrap();
+        let port = listener.local_addr().unwrap().port();
         let health = Arc::new(Health::default());
         health.set_text("Waiting NotAddedYet: details".into());
-        serve(port, None, Arc::clone(&health)).unwrap();
+        serve(port, Some(listener), Arc::clone(&health)).unwrap();
         assert!(get(port, "/livez").starts_with("HTTP/1.1 200 "));
         let waiting = get(port, "/readyz");
         assert!(
