@@ -123,7 +123,7 @@ pub fn choose(sources: &[Source], others: Others) -> Option<Choice> {
         usable().all(|(_, source)| source.history == History::Unproven && source.time.is_some());
     let rank = |source: &Source| Rank {
         history: source.history,
-        time: source.time.filter(|_| is_ordered_by_time),
+        second: source.time.filter(|_| is_ordered_by_time).map(round_up_to_second),
         revision: source.revision,
         condition: source.condition,
         kind: source.kind,
@@ -136,10 +136,16 @@ pub fn choose(sources: &[Source], others: Others) -> Option<Choice> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     history: History,
-    time: Option<Timestamp>,
+    second: Option<u64>,
     revision: i64,
     condition: Condition,
     kind: Kind,
+}
+
+/// A snapshot's time is already rounded up. Unless a continuous backup's time is too, the snapshot
+/// seems newer than the writes that have followed it within its second.
+fn round_up_to_second(time: Timestamp) -> u64 {
+    time.as_millis().div_ceil(1000)
 }
 
 fn losses(chosen: &Source, sources: &[Source], others: Others) -> Vec<Loss> {

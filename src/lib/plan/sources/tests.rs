@@ -32,7 +32,7 @@ fn the_better_of_two_sources_wins_in_either_order() {
         (backup(Current, 51), member, &[LaterWrites]),
         (own(BackupAndLog, Complete, 51), member, &[]),
         (own(BackupAndLog, Partial, 50), backup(Current, 40), &[KeysInDoubt]),
-        (at(1, backup(Current, 50)), at(2, backup(Current, 40)), &[LaterWrites]),
+        (at(1000, backup(Current, 50)), at(2000, backup(Current, 40)), &[LaterWrites]),
         // Then the condition and the kind count.
         (backup(Current, 50), own(Salvage, Partial, 50), &[LaterWrites]),
         (member, own(BackupAndLog, Complete, 50), &[]),
@@ -40,8 +40,19 @@ fn the_better_of_two_sources_wins_in_either_order() {
         (own(Salvage, Complete, 50), own(Member, Unavailable, 50), &[]),
         (member, without_key, &[UnusedSource]),
         // No member's data is left to show which history is the current one.
-        (at(2, backup(Unproven, 9)), at(1, backup(Unproven, 90)), &[LaterWrites, UnusedSource]),
-        (backup(Unproven, 90), at(1, backup(Unproven, 9)), &[LaterWrites]),
+        (
+            at(2000, backup(Unproven, 9)),
+            at(1000, backup(Unproven, 90)),
+            &[LaterWrites, UnusedSource],
+        ),
+        (backup(Unproven, 90), at(1000, backup(Unproven, 9)), &[LaterWrites]),
+        // A snapshot with the time 2000 was taken between 1000 and 2000.
+        (at(1400, backup(Unproven, 50)), at(2000, backup(Unproven, 27)), &[LaterWrites]),
+        (
+            at(2001, backup(Unproven, 9)),
+            at(2000, backup(Unproven, 27)),
+            &[LaterWrites, UnusedSource],
+        ),
     ];
     for &(better, worse, losses) in cases {
         for (best, sources) in [[better, worse], [worse, better]].iter().enumerate() {
