@@ -309,6 +309,22 @@ fn a_log_that_has_lost_its_end_supplies_the_keys_of_a_lost_page() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_log_that_ends_before_a_compaction_does_not_bring_a_deleted_key_back() {
+    let story = Story::start();
+    story.put("old", 200);
+    let short_log = story.power_cut("short-log");
+    story.delete("old/199", DeleteOptions::new());
+    story.put("stored", 5);
+    story.compacted_backup("commit");
+    let data = short_log.with_database_of(&story.power_cut("cut")).without_pages_of("old/0");
+    let result = data.salvage(None);
+    let (keys, _) = served(&Program::new(&etcd_bin("etcd")), &result.out, &[]).unwrap();
+    assert!(keys.contains_key(b"stored/4".as_slice()), "{}", result.json);
+    assert!(!keys.contains_key(b"old/199".as_slice()), "{}", result.json);
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_log_with_denied_requests_does_not_hide_a_lost_page() {
     let mut story = Story::start();
     let Users { root, mut app } = story.etcd.enable_authentication(&story.program);
