@@ -3,7 +3,8 @@
 //! A restore by hand keeps the cluster ID, and uses revisions again. Say that a backup ends at revision
 //! 26, and the cluster is then restored to 6 and written up to 16. The backup seems to be ahead, and
 //! has none of the last ten writes. So the member's files are salvaged alone first, and the backup
-//! replaces that result only if [`compare`] finds one history, and if joining them loses no more.
+//! replaces that result only if [`compare`] finds one history, and if the joined result is at least
+//! as complete.
 //!
 //! Two files are of one *history* if no restore lies between them, so that a revision number means
 //! the same write in both.

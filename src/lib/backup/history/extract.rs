@@ -52,7 +52,12 @@ pub async fn extract_end(
 ) -> Result<Extracted, Error> {
     let work = &Extraction::new(store, out, space)?;
     let folded = despite_merges(|| async move {
-        work.fold_in(Catalog::of(store).await?, &end.window, Moment::Revision(end.revision)).await
+        work.fold_around_damage(
+            Catalog::of(store).await?,
+            &end.window,
+            Moment::Revision(end.revision),
+        )
+        .await
     });
     Ok(folded.await?.keep(out)?)
 }
@@ -130,11 +135,11 @@ impl<'a> Extraction<'a> {
         if moment == Moment::Latest {
             self.check_late_snapshot(&catalog, &window).await?;
         }
-        self.fold_in(catalog, &window, moment).await
+        self.fold_around_damage(catalog, &window, moment).await
     }
 
     /// Folds a moment of this window, and looks for a way around any damaged file.
-    async fn fold_in(
+    async fn fold_around_damage(
         &self,
         mut catalog: Catalog,
         window: &Window,
