@@ -123,7 +123,7 @@ pub fn choose(sources: &[Source], others: Others) -> Option<Choice> {
         usable().all(|(_, source)| source.history == History::Unproven && source.time.is_some());
     let rank = |source: &Source| Rank {
         history: source.history,
-        second: source.time.filter(|_| is_ordered_by_time).map(round_up_to_second),
+        time_in_seconds: source.time.filter(|_| is_ordered_by_time).map(round_up_to_second),
         revision: source.revision,
         condition: source.condition,
         kind: source.kind,
@@ -136,7 +136,7 @@ pub fn choose(sources: &[Source], others: Others) -> Option<Choice> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     history: History,
-    second: Option<u64>,
+    time_in_seconds: Option<u64>,
     revision: i64,
     condition: Condition,
     kind: Kind,

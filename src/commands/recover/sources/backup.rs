@@ -83,7 +83,8 @@ impl Backup {
         if let Some(manifest) = manifest_beside(path)? {
             backup.cluster_id = Some(manifest.cluster_id);
             backup.revision = Some(manifest.revision);
-            backup.time = Timestamp::from_jiff(manifest.taken);
+            // The manifest's time is rounded down. It is rounded up here, as a catalog does.
+            backup.time = Some(Timestamp::from_seconds(manifest.taken.as_second() + 1));
         }
         Ok(backup)
     }
