@@ -295,7 +295,7 @@ fn could_not_connect(error: &kube::Error) -> bool {
 pub(crate) mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpSocket};
 
     /// An HTTP server that responds to each request with `body`, or never responds if that is
     /// `None`.
@@ -329,10 +329,11 @@ pub(crate) mod tests {
         Server { url, client: Client::try_from(config).unwrap() }
     }
 
-    /// An address where nothing listens.
-    pub(crate) async fn closed_port() -> Server {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        server_at(format!("http://{}", listener.local_addr().unwrap()))
+    /// An address where nothing listens. The port stays bound, so that no other server gets it.
+    pub(crate) fn closed_port() -> Server {
+        let socket = Box::leak(Box::new(TcpSocket::new_v4().unwrap()));
+        socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        server_at(format!("http://{}", socket.local_addr().unwrap()))
     }
 
     fn get(path: &str) -> Request<Vec<u8>> {
@@ -342,8 +343,8 @@ pub(crate) mod tests {
     #[tokio::test]
     async fn a_write_that_cannot_connect_goes_to_the_next_server() {
         let failover = Arc::new(Failover::new(vec![
-            closed_port().await,
-            closed_port().await,
+            closed_port(),
+            closed_port(),
             server(Some("\"here\"")).await,
         ]));
         let client = client(&failover, "default");
@@ -381,7 +382,7 @@ pub(crate) mod tests {
 
     #[tokio::test]
     async fn a_call_fails_if_no_server_is_reachable() {
-        let failover = Arc::new(Failover::new(vec![closed_port().await, closed_port().await]));
+        let failover = Arc::new(Failover::new(vec![closed_port(), closed_port()]));
         assert!(client(&failover, "default").request_text(get("/x")).await.is_err());
     }
 

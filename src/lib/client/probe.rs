@@ -152,8 +152,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_unresponsive_server_is_replaced_by_a_ready_one() {
-        let failover =
-            Failover::new(vec![closed_port().await, closed_port().await, server(Some("ok")).await]);
+        let failover = Failover::new(vec![closed_port(), closed_port(), server(Some("ok")).await]);
         probe(&failover, Finding::Prompt).await;
         assert_eq!(failover.current().0, 2);
         assert_eq!(probe(&failover, Finding::Prompt).await, Finding::Prompt);
@@ -162,8 +161,8 @@ mod tests {
 
     #[tokio::test]
     async fn the_last_resort_is_used_only_if_no_listed_server_responds() {
-        for (second, expected) in [(server(Some("ok")).await, 1), (closed_port().await, 2)] {
-            let failover = Failover::new(vec![closed_port().await, second])
+        for (second, expected) in [(server(Some("ok")).await, 1), (closed_port(), 2)] {
+            let failover = Failover::new(vec![closed_port(), second])
                 .with_last_resort(Some(server(Some("ok")).await));
             assert_eq!(probe(&failover, Finding::Missed(1)).await, Finding::Prompt);
             assert_eq!(failover.current().0, expected);
@@ -172,7 +171,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_a_responsive_server_the_current_one_is_kept() {
-        let failover = Failover::new(vec![closed_port().await, closed_port().await]);
+        let failover = Failover::new(vec![closed_port(), closed_port()]);
         let mut finding = Finding::Prompt;
         for misses in [1, 2, 3] {
             finding = probe(&failover, finding).await;

@@ -315,9 +315,9 @@ mod tests {
     #[tokio::test]
     async fn if_the_hold_cannot_be_set_the_outcome_is_unknown() {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        drop(listener);
+        let not_listening = tokio::net::TcpSocket::new_v4().unwrap();
+        not_listening.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let url = format!("http://{}", not_listening.local_addr().unwrap());
         let api = Api::namespaced(
             Client::try_from(kube::Config::new(url.parse().unwrap())).unwrap(),
             "kube-system",
