@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use etcd_client::{
-    AlarmAction, AlarmOptions, AlarmType, Client, Compare, CompareOp, DeleteOptions, Txn, TxnOp,
+    AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, Compare, CompareOp,
+    DeleteOptions, Txn, TxnOp,
 };
 use serde_json::Value;
 
@@ -95,6 +96,12 @@ impl Story {
         let is_absent = Compare::mod_revision(key, CompareOp::Equal, 0);
         let creation = Txn::new().when([is_absent]).and_then([TxnOp::put(key, "created", None)]);
         self.call(async |mut etcd| etcd.txn(creation).await).unwrap().succeeded()
+    }
+
+    fn compact(&self) {
+        let (_, revision) = self.etcd.keys(0).unwrap();
+        let options = CompactionOptions::new().with_physical();
+        self.call(async |mut etcd| etcd.compact(revision, Some(options)).await).unwrap();
     }
 
     fn saved(&self, name: &str) -> Saved {
@@ -315,7 +322,8 @@ fn a_log_that_ends_before_a_compaction_does_not_bring_a_deleted_key_back() {
     let short_log = story.power_cut("short-log");
     story.delete("old/199", DeleteOptions::new());
     story.put("stored", 5);
-    story.compacted_backup("commit");
+    story.compact();
+    story.backup("commit");
     let data = short_log.with_database_of(&story.power_cut("cut")).without_pages_of("old/0");
     let result = data.salvage(None);
     let (keys, _) = served(&Program::new(&etcd_bin("etcd")), &result.out, &[]).unwrap();
