@@ -1,6 +1,7 @@
-//! A damaged snapshot does not keep `snapshot get` from the times that intact files lead to.
+//! In a damaged backup, `snapshot get` restores the times that intact files lead to, and no others.
 
 use etcd_operator_backup::Request;
+use etcd_operator_backup::history::reached;
 
 use super::commands::{snapshot, text};
 use super::harness::{History, Writes, assert_serves, runtime};
@@ -36,4 +37,30 @@ fn the_first_time_after_a_snapshot_is_restored_although_the_earlier_snapshot_is_
     let out = member.root.join("out.db");
     snapshot(&["get", text(history.path()), text(&out), "--to", &start], 0, "");
     assert_serves(&out, &expected, &etcd_bin("etcd"));
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_snapshot_is_not_returned_for_a_time_whose_segments_are_damaged() {
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let history = History::new();
+    let mut writes = Writes::new();
+    let recording = history.record(&cluster);
+    history.reaches(1, &recording);
+    history.reaches(writes.make(member, 10).revision, &recording);
+    take_snapshot(&history, member, &Request { cluster_id: None, ..request("later") });
+    let snapshot_time = reached(history.catalog().backups.last().unwrap());
+    while history.catalog().windows()[0].until <= snapshot_time {
+        history.reaches(writes.make(member, 10).revision, &recording);
+    }
+    drop(recording);
+
+    for segment in history.catalog().segments.keys() {
+        std::fs::write(history.path().join(segment.name()), "damaged").unwrap();
+    }
+    let out = member.root.join("out.db");
+    let time = snapshot_time.to_jiff().unwrap().to_string();
+    snapshot(&["get", text(history.path()), text(&out), "--to", &time], 1, "history/");
+    assert!(!out.exists());
 }

@@ -157,11 +157,14 @@ impl Catalog {
 
     /// A time is looked up again in the intact parts of the window, which `snapshot list` shows. Such
     /// a part may start at a snapshot that was taken while the segment with this time was open.
+    ///
+    /// A snapshot without a segment is no detour. Its time is rounded, and may be by another clock.
     fn detours_to_time(&self, window: &Window, time: Timestamp) -> Vec<Chain> {
         let intact_part = self.windows().into_iter().rfind(|part| {
             let is_inside =
                 part.tag == window.tag && window.has(part.first) && window.has(part.last);
-            is_inside && part.distance(Moment::Time(time)) == 0
+            let has_segment = self.segments_of(&part.tag).any(|segment| segment.last == part.last);
+            is_inside && has_segment && part.distance(Moment::Time(time)) == 0
         });
         intact_part.map(|part| self.chains_to_time(&part, time)).unwrap_or_default()
     }
