@@ -154,6 +154,15 @@ fn the_newest_backup_is_taken_when_all_data_is_lost() {
 
     assert_refused(&node, &["from-salvage"], "there is no member data");
     assert_refused(&node, &["--yes", "--backup", &format!("{copied}x")], "copiedx cannot be read");
+    // Times rank these backups, so a snapshot has the same time whichever way it is named.
+    let mut files = fs::read_dir(&copied).unwrap().map(|entry| entry.unwrap().path());
+    let snapshot =
+        files.find(|file| file.extension().is_some_and(|suffix| suffix == "zst")).unwrap();
+    let by_directory = outcome(&node, &["--yes", "--dry-run", "--backup", &copied]);
+    let by_file = outcome(&node, &["--yes", "--dry-run", "--backup", snapshot.to_str().unwrap()]);
+    assert_eq!(best(&by_file)["revision"], best(&by_directory)["revision"]);
+    assert_eq!(best(&by_file)["time"], best(&by_directory)["time"]);
+
     let recovered = outcome(&node, &["--yes", "--backup", &copied]);
     assert_eq!(recovered["mayLose"], json!(["LaterWrites"]));
     assert_eq!(count_keys(&bed, &node), 6);
