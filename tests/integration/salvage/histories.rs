@@ -320,7 +320,9 @@ fn a_log_that_ends_before_a_compaction_does_not_bring_a_deleted_key_back() {
     let story = Story::start();
     story.put("old", 200);
     let short_log = story.power_cut("short-log");
-    story.delete("old/199", DeleteOptions::new());
+    // The put keeps a record of this revision, so the compacted deletion leaves no hole.
+    let renaming = [TxnOp::put("renamed", "value", None), TxnOp::delete("old/199", None)];
+    story.call(async |mut etcd| etcd.txn(Txn::new().and_then(renaming)).await).unwrap();
     story.put("stored", 5);
     story.compact();
     story.backup("commit");
