@@ -98,10 +98,12 @@ impl Story {
         self.call(async |mut etcd| etcd.txn(creation).await).unwrap().succeeded()
     }
 
+    /// Also defragments, because free pages would keep the compacted records.
     fn compact(&self) {
         let (_, revision) = self.etcd.keys(0).unwrap();
         let options = CompactionOptions::new().with_physical();
         self.call(async |mut etcd| etcd.compact(revision, Some(options)).await).unwrap();
+        self.call(async |mut etcd| etcd.defragment().await).unwrap();
     }
 
     fn saved(&self, name: &str) -> Saved {
