@@ -5,6 +5,8 @@
 //! compared with the true history. There are two nodes: one records, and the other keeps its
 //! *former* copy until that expires.
 
+use std::ops::Range;
+
 use etcd_operator_api::backup::{FormerRecording, Recording};
 use etcd_operator_backup::history::{Cap, former_copy};
 use etcd_operator_plan::backup::continuous::{Copy, has_expired};
@@ -74,6 +76,8 @@ struct Nodes {
     former_revision: Option<i64>,
     /// The number of days that have begun.
     days: i64,
+    /// The times of this day in which a neighbour has filled the disk.
+    shortages: Vec<Range<Ms>>,
 }
 
 impl Nodes {
@@ -192,6 +196,7 @@ impl Nodes {
         self.set_used_by_others(others);
         clock::sleep(time).await;
         self.set_used_by_others(usual);
+        self.shortages.push(filled_at..clock::elapsed());
 
         let peak = self.disk.content().take_peak();
         assert!(peak <= most, "it grew from {most} to {peak} bytes");
@@ -269,6 +274,7 @@ impl Nodes {
     async fn day(&mut self) -> u64 {
         let before = self.snapshots_taken();
         self.days += 1;
+        self.shortages.clear();
         while clock::elapsed() < self.days * DAY {
             // Some days are quiet, so that the window fills.
             let is_quiet = self.days % 5 > 2;
@@ -283,12 +289,22 @@ impl Nodes {
 }
 
 /// More snapshots than this would show a loop, such as after a step of the clock.
-fn most_snapshots_per_day(load: Load, total: u64) -> u64 {
-    let segments = (DAY / (5 * SECOND)) as u64;
-    let changed_bytes = load.writes_by(DAY + 7 * HOUR) as u64 * 600 + segments * 200;
-    // A tight limit needs a snapshot after changes of a quarter of the database's size.
-    let bytes_per_snapshot = if total == SMALL { DATABASE_BYTES / 4 } else { 5_000_000 };
-    20 + changed_bytes / bytes_per_snapshot
+fn most_snapshots_per_day(load: Load, total: u64, shortages: &[Range<Ms>]) -> u64 {
+    let all_bytes = changed_bytes(load.writes_by(DAY + 7 * HOUR), DAY);
+    let bytes_in = |shortage: &Range<Ms>| {
+        let writes = load.writes_by(shortage.end) - load.writes_by(shortage.start);
+        changed_bytes(writes, shortage.end - shortage.start)
+    };
+    // A tight limit needs a snapshot after changes of a quarter of the database's size. On a large
+    // disk the limit is tight only during a shortage.
+    let tight_bytes = if total == SMALL { all_bytes } else { shortages.iter().map(bytes_in).sum() };
+    20 + tight_bytes / (DATABASE_BYTES / 4) + (all_bytes - tight_bytes) / 5_000_000
+}
+
+/// The most bytes that the segments of these writes take, if they are made within `time`.
+fn changed_bytes(writes: i64, time: Ms) -> u64 {
+    let segments = (time / (5 * SECOND)) as u64;
+    writes as u64 * 600 + segments * 200
 }
 
 fn run(load: Load, total: u64, days: i64) {
@@ -303,13 +319,14 @@ fn run(load: Load, total: u64, days: i64) {
             since: 0,
             former_revision: None,
             days: 0,
+            shortages: Vec::new(),
         };
         nodes.start();
         clock::sleep(RECOVERY).await;
-        let most = most_snapshots_per_day(load, total);
         let mut memory = None;
         for day in 1..=days {
             let snapshots = nodes.day().await;
+            let most = most_snapshots_per_day(load, total, &nodes.shortages);
             assert!(snapshots <= most, "{snapshots} snapshots on day {day}");
             // Only a long run has its process to itself.
             if day % 30 == 0 {
