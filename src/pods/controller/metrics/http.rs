@@ -92,8 +92,11 @@ mod tests {
 
     use super::*;
 
+    /// Other tests listen on 127.0.0.1, where a neighbouring port could be one of theirs.
+    const HOST: &str = "127.0.83.1";
+
     async fn request(port: u16, path: &str) -> String {
-        let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        let mut stream = TcpStream::connect((HOST, port)).await.unwrap();
         stream
             .write_all(
                 format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n").as_bytes(),
@@ -121,12 +124,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_replica_that_shares_the_node_takes_the_next_port() {
-        let taken = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let taken = TcpListener::bind((HOST, 0)).await.unwrap();
         let first = taken.local_addr().unwrap();
         let server = tokio::spawn(serve(first, Metrics::default()));
         let port = loop {
             if let Some(port) = (first.port() + 1..first.port() + PORTS)
-                .find(|p| std::net::TcpStream::connect(("127.0.0.1", *p)).is_ok())
+                .find(|p| std::net::TcpStream::connect((HOST, *p)).is_ok())
             {
                 break port;
             }
