@@ -4,7 +4,7 @@
 //! 26, and the cluster is then restored to 6 and written up to 16. The backup seems to be ahead, and
 //! has none of the last ten writes. So the member's files are salvaged alone first, and the backup
 //! replaces that result only if [`compare`] finds one history, and if the joined result is at least
-//! as complete or fills its holes.
+//! as complete, or has revisions that the member's files have lost.
 //!
 //! Two files are of one *history* if no restore lies between them, so that a revision number means
 //! the same write in both.

@@ -166,6 +166,13 @@ impl Manifest {
         }
     }
 
+    /// A time by which the backup's revision had been reached. `taken` is rounded down, so one
+    /// second is added.
+    #[must_use]
+    pub fn reached(&self) -> etcd_operator_types::Timestamp {
+        etcd_operator_types::Timestamp::from_seconds(self.taken.as_second() + 1)
+    }
+
     /// Serializes the manifest for storage.
     ///
     /// # Errors

@@ -81,10 +81,9 @@ impl Backup {
     fn of_file(path: &Path) -> Result<Self, RecoverError> {
         let mut backup = Self { path: path.to_owned(), ..Self::default() };
         if let Some(manifest) = manifest_beside(path)? {
+            backup.time = Some(manifest.reached());
             backup.cluster_id = Some(manifest.cluster_id);
             backup.revision = Some(manifest.revision);
-            // The manifest's time is rounded down. It is rounded up here, as a catalog does.
-            backup.time = Some(Timestamp::from_seconds(manifest.taken.as_second() + 1));
         }
         Ok(backup)
     }

@@ -158,7 +158,8 @@ impl Catalog {
     /// A time is looked up again in the intact parts of the window, which `snapshot list` shows. Such
     /// a part may start at a snapshot that was taken while the segment with this time was open.
     ///
-    /// A snapshot without a segment is no detour. Its time is rounded, and may be by another clock.
+    /// A part that has only a snapshot is not used. A snapshot's time is rounded and may come from
+    /// another clock, so it does not show which revision was current at `time`.
     fn detours_to_time(&self, window: &Window, time: Timestamp) -> Vec<Chain> {
         let intact_part = self.windows().into_iter().rfind(|part| {
             let is_inside =

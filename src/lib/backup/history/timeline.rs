@@ -79,11 +79,10 @@ pub(super) fn is_step(one: Timestamp, other: Timestamp) -> bool {
     one.since(other).max(other.since(one)) > LONGEST_PAUSE
 }
 
-/// A time by which a backup's revision had been reached. The manifest's time is rounded down, so
-/// one second is added.
+/// A time by which a backup's revision had been reached.
 #[must_use]
 pub fn reached(backup: &Backup) -> Timestamp {
-    Timestamp::from_seconds(backup.manifest.taken.as_second() + 1)
+    backup.manifest.reached()
 }
 
 impl Run<'_> {
