@@ -52,7 +52,7 @@ pub fn expiries(member: &EtcdMember) -> Vec<(&str, Timestamp)> {
     all
 }
 
-/// A renewed certificate counts only once the node reports that it has installed it. Those that
+/// A renewed leaf counts only once the node reports that it has installed it. Certificates that
 /// cannot be parsed are left out.
 fn installed_expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
     let Some(Certificates { ca, peer, server, client }) = &member.spec.certificates else {
@@ -62,22 +62,22 @@ fn installed_expiries(member: &EtcdMember) -> Vec<(&'static str, Timestamp)> {
         let expiry = seconds.map(|seconds| Timestamp::from_millis(seconds.saturating_mul(1000)));
         return expiry.map(|expiry| ("server", expiry)).into_iter().collect();
     };
-    let installed =
-        member.status.as_ref().and_then(|status| status.certificates_expire_at).unwrap_or(i64::MAX);
+    let mut all = Vec::new();
     // The CA is included because its expiry invalidates all the others.
-    let certificates = [
-        ("ca", Some(ca)),
-        ("peer", peer.as_ref()),
-        ("server", server.as_ref()),
-        ("client", Some(client)),
-    ];
-    certificates
-        .into_iter()
-        .filter_map(|(usage, pem)| {
-            let seconds = u64::try_from(validity(pem?)?.end.min(installed)).unwrap_or(0);
-            Some((usage, Timestamp::from_millis(seconds.saturating_mul(1000))))
-        })
-        .collect()
+    if let Some(valid) = validity(ca) {
+        all.push(("ca", Timestamp::from_seconds(valid.end)));
+    }
+    // The node reports only the first expiry among its files. That is normally a leaf's date, so it
+    // limits the leaves and not the CA.
+    let first_on_node =
+        member.status.as_ref().and_then(|status| status.certificates_expire_at).unwrap_or(i64::MAX);
+    let leaves = [("peer", peer.as_ref()), ("server", server.as_ref()), ("client", Some(client))];
+    for (usage, pem) in leaves {
+        if let Some(valid) = pem.and_then(|pem| validity(pem)) {
+            all.push((usage, Timestamp::from_seconds(valid.end.min(first_on_node))));
+        }
+    }
+    all
 }
 
 /// The IP addresses and DNS names in a leaf's SANs. Both are empty if it cannot be parsed.

@@ -52,3 +52,22 @@ fn each_of_kubeadms_certificates_keeps_the_warning_until_it_is_renewed_and_loade
         assert!(notice.message.contains(advice), "{notice:?}");
     }
 }
+
+#[test]
+fn the_ca_is_named_only_if_it_expires_itself() {
+    let soon = (NOW + 20 * DAY).as_millis() / 1000;
+    let later = (NOW + 3000 * DAY).as_millis() / 1000;
+    for (loaded_ca, expected) in [
+        (later, vec!["client certificate of cp1"]),
+        (soon, vec!["ca certificate of cp1", "client certificate of cp1"]),
+    ] {
+        let status = json!({
+            "certificatesExpireAt": soon,
+            "certificatesInUse": {"caExpiresAt": loaded_ca},
+        });
+        let backups = vec![backup("nightly", verified())];
+        let shown = overview(healthy(), vec![member(1, NOW, status)], backups, Leadership::Held);
+        let subjects = Vec::from_iter(shown.notices.iter().map(|notice| notice.subject.as_str()));
+        assert_eq!(subjects, expected);
+    }
+}
