@@ -62,7 +62,7 @@ fn the_ca_is_named_only_if_it_expires_itself() {
         (soon, vec!["ca certificate of cp1", "client certificate of cp1"]),
     ] {
         let status = json!({
-            "certificatesExpireAt": soon,
+            "certificatesEnd": soon,
             "certificatesInUse": {"caExpiresAt": loaded_ca},
         });
         let backups = vec![backup("nightly", verified())];
