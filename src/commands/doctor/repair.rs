@@ -7,11 +7,12 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_etcd::client::{CALL_TIMEOUT, EtcdClient};
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::compaction;
+use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::EtcdError;
 use etcd_operator_plan::diagnosis::repair::Action;
 use etcd_operator_plan::diagnosis::{Facts, Listing, Repair};
-use etcd_operator_plan::maintenance::COMPACTION_COMMITS;
 use etcd_operator_plan::{EtcdHealth, ListedMember};
 use etcd_operator_types::MemberId;
 
@@ -51,6 +52,10 @@ pub enum RepairError {
     Stopped(String),
     #[error("{0}; it is safe to run this again")]
     Etcd(#[from] EtcdError),
+}
+
+fn no_healthy_voter() -> RepairError {
+    RepairError::Stopped("no voter is healthy".into())
 }
 
 impl<'a> Repairs<'a> {
@@ -162,15 +167,12 @@ impl<'a> Repairs<'a> {
     async fn compact(&mut self) -> Result<(), RepairError> {
         let voters = healthy(&self.facts).filter(|member| !member.is_learner);
         let clients = voters.map(|member| self.client(member.id)).collect::<Result<Vec<_>, _>>()?;
-        // Compact at the lowest of the voters' revisions, so that none rejects it as a future one.
-        let mut revision = i64::MAX;
-        for client in &clients {
-            revision = revision.min(client.status(CALL_TIMEOUT).await?.revision);
-        }
+        let endpoints: Vec<&dyn Endpoint> =
+            clients.iter().map(|client| client as &dyn Endpoint).collect();
+        let revision = compaction::current_revision(&endpoints, SETTLE_TIMEOUT).await?;
+        let revision = revision.ok_or_else(no_healthy_voter)?;
         self.console.say(&format!("Compacting the revisions before {revision}"));
-        for client in std::iter::repeat_n(&clients, COMPACTION_COMMITS).flatten() {
-            client.compact(revision, WORK_TIMEOUT).await?;
-        }
+        compaction::compact(&endpoints, revision, WORK_TIMEOUT).await?;
         self.facts.space.is_compacted = true;
         self.facts.space.top_consumer = self.doctor.top_consumer();
         Ok(())
@@ -216,6 +218,6 @@ impl<'a> Repairs<'a> {
         let best = healthy(&self.facts)
             .filter(|member| !member.is_learner)
             .min_by_key(|member| (member.is_slow, leads(member)));
-        self.client(best.ok_or_else(|| RepairError::Stopped("no voter is healthy".into()))?.id)
+        self.client(best.ok_or_else(no_healthy_voter)?.id)
     }
 }

@@ -3,12 +3,13 @@
 //!
 //! | Subject | Modules |
 //! |---|---|
-//! | Calls to a running etcd | `client`, `rpc`, `http`, `peer`, `error`; `dial`, which tests replace |
+//! | Calls to a running etcd | `client`, `compaction`, `rpc`, `http`, `peer`, `error`; `dial`, which tests replace |
 //! | What etcd reports | `metrics`, `log` (its output) |
 //! | Its files | `wal`, `db`, `snapshot` |
 //! | Conclusions from its data | `damage`, `overlap`, `usage` |
 
 pub mod client;
+pub mod compaction;
 pub mod damage;
 pub mod db;
 pub mod dial;

@@ -1,5 +1,10 @@
 //! The findings about full databases, and their repairs.
 
+use std::time::Duration;
+
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::compaction::current_revision;
+
 use super::harness::{Cluster, doctor, operator};
 
 const QUOTA: &str = "--quota-backend-bytes=16000000";
@@ -110,4 +115,21 @@ fn the_alarm_of_a_stopped_etcd_is_read_from_its_database() {
     member.write_unit();
     let report = member.doctor(&["--fix", "--yes"]);
     report.has(&["NotRunning", "NoSpace"]).says(&["policyreports", "quota-backend-bytes"]);
+}
+
+#[test]
+#[ignore = "needs etcd, strace and root"]
+fn the_revision_for_a_compaction_includes_a_delete_that_a_follower_has_not_applied() {
+    let cluster = Cluster::start(3, &[]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let _disk = follower.slow_disk(Duration::from_millis(400));
+    leader.call(async |etcd| {
+        let ahead = EtcdClient::like_etcdctl(&leader.url, None).await.unwrap();
+        let behind = EtcdClient::like_etcdctl(&follower.url, None).await.unwrap();
+        etcd.put("key", "value", None).await.unwrap();
+        let deleted_at = etcd.delete("key", None).await.unwrap().header().unwrap().revision();
+
+        let revision = current_revision(&[&ahead, &behind], Duration::from_secs(60)).await;
+        assert_eq!(revision.unwrap(), Some(deleted_at));
+    });
 }

@@ -6,5 +6,3 @@ pub(crate) mod corruption;
 pub(crate) mod defragment;
 pub(crate) mod leader;
 pub(crate) mod nospace;
-
-pub use nospace::COMPACTION_COMMITS;

@@ -18,11 +18,6 @@ use crate::{HoldReason, ListedMember, Observed, Plan, SLOW_REQUEUE, Seat, Space,
 /// for the new file would never serve clients.
 const RETRY_AFTER: Duration = Duration::from_secs(60);
 
-/// How often the same compaction is requested. Each call commits, and freed pages count as unused
-/// only after that many commits: bbolt keeps them for open reads (`freePages`), and etcd reports
-/// the previous commit's count (`backend.begin`). During an alarm nothing else commits.
-pub const COMPACTION_COMMITS: usize = 4;
-
 /// The next step while the alarm NOSPACE is raised.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let are_listed = o.space.full.iter().all(|id| members.iter().any(|m| m.id == *id));

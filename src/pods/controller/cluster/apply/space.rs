@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
+use etcd_operator_etcd::compaction;
+use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::ErrorKind;
-use etcd_operator_plan::maintenance::COMPACTION_COMMITS;
 use etcd_operator_types::MemberId;
-use futures::future::join_all;
 
 use super::etcd::{Applied, StepResult, any_voter, applied, still_healthy};
 use crate::cluster::observe::maintenance;
@@ -28,25 +28,28 @@ pub(super) async fn compact(
     let is_healthy_voter = |member: &&Listed| {
         member.status.as_ref().is_some_and(|status| !status.is_learner && status.is_healthy())
     };
-    let voters: Vec<&Listed> = view.reading()?.members.iter().filter(is_healthy_voter).collect();
-    // Every member has this revision, so none rejects it as a future one.
-    let Some(revision) =
-        voters.iter().filter_map(|member| Some(member.status.as_ref()?.revision)).min()
-    else {
+    let healthy_voters = view.reading()?.members.iter().filter(is_healthy_voter);
+    let urls: Vec<&str> = healthy_voters.filter_map(Listed::client_url).collect();
+    let clients = connections.clients(&urls).await?;
+    let voters: Vec<&dyn Endpoint> = clients.iter().map(AsRef::as_ref).collect();
+
+    let current = match compaction::current_revision(&voters, TIMEOUT).await {
+        Ok(current) => current,
+        Err(error) => return applied("Compact", Err(error)),
+    };
+    let observed = view.statuses().map(|status| status.revision).max();
+    let (Some(current), Some(observed)) = (current, observed) else {
         return Ok(Applied::NotYet);
     };
-    let urls: Vec<&str> = voters.iter().filter_map(|member| member.client_url()).collect();
-    let clients = connections.clients(&urls).await?;
-    for _ in 0..COMPACTION_COMMITS {
-        for result in join_all(clients.iter().map(|client| client.compact(revision, TIMEOUT))).await
-        {
-            if applied("Compact", result)? == Applied::NotYet {
-                return Ok(Applied::NotYet);
-            }
-        }
+    // Another controller may have disarmed the alarm since the observation. Watchers may still need
+    // the revisions that were written after that.
+    let revision = current.min(observed);
+
+    let result = applied("Compact", compaction::compact(&voters, revision, TIMEOUT).await)?;
+    if result == Applied::Done {
+        state.compaction = Some(Compaction { at: clock::now(), revision });
     }
-    state.compaction = Some(Compaction { at: clock::now(), revision });
-    Ok(Applied::Done)
+    Ok(result)
 }
 
 /// All members are asked again first, because another controller may be defragmenting one, and an

@@ -323,3 +323,27 @@ async fn real_etcd_3_6_accepts_writes_again_after_nospace() {
 async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.7").await;
 }
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn real_etcd_is_compacted_at_the_newest_observed_revision() {
+    let _turn = ONE_AT_A_TIME.lock().await;
+    let etcds = Etcds::start("etcd");
+    let (mut view, mut state, _) = etcds.controller();
+    let ClusterState { connections, health, maintenance, .. } = &mut state;
+    etcds.fill(|_| "key".into()).await;
+
+    let mut reading = observe::etcd::read(&view, connections, health).await.unwrap();
+    let mut statuses: Vec<_> =
+        reading.members.iter_mut().filter_map(|member| member.status.as_mut()).collect();
+    // One member lags at the observation, and a write follows the observation.
+    statuses[0].revision = 1;
+    view.etcd = Ok(reading);
+    let newest = view.statuses().map(|status| status.revision).max().unwrap();
+    etcds.etcdctl(&["del", "key"]).unwrap();
+
+    assert_eq!(compact(&view, connections, maintenance).await.unwrap(), Applied::Done);
+    let read_at = |revision: i64| etcds.etcdctl(&["get", "key", &format!("--rev={revision}")]);
+    assert!(read_at(newest - 1).is_err_and(|error| error.contains("has been compacted")));
+    read_at(newest).unwrap();
+}
