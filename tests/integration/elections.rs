@@ -1,6 +1,11 @@
 //! Commands that start just after the leader has died. The election fails their first linearizable
 //! read, although the cluster has a quorum.
 
+use std::time::Duration;
+
+use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::compaction::current_revision;
+
 use crate::doctor::harness::{Cluster, operator, text};
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 use crate::recover::harness::recover;
@@ -49,4 +54,13 @@ fn recover_finds_nothing_to_recover() {
     let survivor = &nodes[(leader + 1) % nodes.len()];
     let inspected = recover(survivor, &["inspect"]).unwrap();
     assert!(inspected.contains("there is nothing to recover"), "{inspected}");
+}
+
+#[tokio::test]
+#[ignore = "needs etcd"]
+async fn the_revision_for_a_compaction_is_read() {
+    let cluster = start_three_and_kill_the_leader();
+    let survivor = EtcdClient::like_etcdctl(&cluster.members[0].url, None).await.unwrap();
+    let revision = current_revision(&[&survivor], Duration::from_secs(60)).await;
+    assert_eq!(revision.unwrap(), Some(1));
 }

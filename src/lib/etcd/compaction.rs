@@ -14,7 +14,7 @@ use crate::error::EtcdError;
 /// the previous commit's count (`backend.begin`). During an alarm nothing else commits.
 const COMMITS_TO_FREE_PAGES: usize = 4;
 
-/// A revision that every voter has, and that includes each write acknowledged before this call.
+/// The lowest of the voters' revisions, once each has applied the writes acknowledged so far.
 /// Returns `None` if there are no voters.
 ///
 /// # Errors
@@ -33,7 +33,11 @@ pub async fn current_revision(
 /// at that revision would not free their space.
 async fn linearizable_revision(voter: &dyn Endpoint, timeout: Duration) -> Result<i64, EtcdError> {
     // This read is linearizable, so it returns once the voter has applied all committed entries.
-    voter.member_list(timeout).await?;
+    // etcd 3.4 responds at once, so there a repair may have to be repeated.
+    match voter.member_list(timeout).await {
+        Err(error) if error.is_leader_change() => voter.member_list(timeout).await?,
+        result => result?,
+    };
     let status = voter.status(timeout).await?;
     Ok(status.revision)
 }

@@ -13,13 +13,13 @@ use crate::cluster::observe::maintenance;
 use crate::cluster::view::View;
 use crate::state::{Compaction, Connections, Listed, Maintenance};
 
-/// How long a reconcile waits for etcd, which is less than an intent's lifetime. etcd goes on
+/// How long a reconcile waits for one call, which is less than an intent's lifetime. etcd goes on
 /// afterwards.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Compacts all but the current revisions. No write has passed since the alarm, so watchers are up
-/// to date and only paginated lists start over. The API servers' own compaction is a put, and is
-/// rejected.
+/// Compacts all but the current revisions. Only deletes have passed since the alarm, so few
+/// watchers lag; those and paginated lists start over. The API servers' own compaction is a put,
+/// and is rejected.
 pub(super) async fn compact(
     view: &View,
     connections: &mut Connections,
@@ -37,13 +37,13 @@ pub(super) async fn compact(
         Ok(current) => current,
         Err(error) => return applied("Compact", Err(error)),
     };
-    let observed = view.statuses().map(|status| status.revision).max();
-    let (Some(current), Some(observed)) = (current, observed) else {
+    let newest_observed = view.statuses().map(|status| status.revision).max();
+    let (Some(current), Some(newest_observed)) = (current, newest_observed) else {
         return Ok(Applied::NotYet);
     };
     // Another controller may have disarmed the alarm since the observation. Watchers may still need
     // the revisions that were written after that.
-    let revision = current.min(observed);
+    let revision = current.min(newest_observed);
 
     let result = applied("Compact", compaction::compact(&voters, revision, TIMEOUT).await)?;
     if result == Applied::Done {

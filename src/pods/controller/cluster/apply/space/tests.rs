@@ -204,6 +204,24 @@ impl Etcds {
     }
 }
 
+/// Observes until all three members are healthy. The planner waits for a silent member only if it
+/// has an EtcdMember, and these have none.
+async fn observe_all_healthy(view: &mut View, state: &mut ClusterState, context: &Context) {
+    let since = Instant::now();
+    loop {
+        view.now = clock::now();
+        view.etcd = observe::etcd::read(view, &mut state.connections, &state.health)
+            .await
+            .map_err(Arc::new);
+        remember::observation(context, view, state);
+        if view.listed().iter().filter(|member| member.is_healthy()).count() == 3 {
+            return;
+        }
+        assert!(since.elapsed() < DEADLINE, "a member stays unhealthy");
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
 /// Reconciles until no alarm is raised, or the cluster is blocked. Returns the applied steps.
 async fn reconcile(
     view: &mut View,
@@ -214,13 +232,9 @@ async fn reconcile(
     let mut steps = Vec::new();
     loop {
         assert!(since.elapsed() < DEADLINE, "no end: {steps:?}");
-        view.now = clock::now();
-        view.etcd = observe::etcd::read(view, &mut state.connections, &state.health)
-            .await
-            .map_err(Arc::new);
-        remember::observation(context, view, state);
+        observe_all_healthy(view, state, context).await;
         let now = observe::observed(context, view, state);
-        if view.etcd.is_ok() && now.space.full.is_empty() {
+        if now.space.full.is_empty() {
             return (steps, None);
         }
         let done = match etcd_operator_plan::plan(&now) {
@@ -241,7 +255,7 @@ async fn reconcile(
                 };
                 (done.unwrap() == Applied::Done).then_some(step)
             }
-            Plan::Hold { reason: HoldReason::EtcdUnreachable, .. } | Plan::Wait { .. } => None,
+            Plan::Wait { .. } => None,
             Plan::Hold { reason, .. } => return (steps, Some(reason)),
             Plan::Done => panic!("the alarm is raised: {now:?}"),
         };
@@ -329,20 +343,23 @@ async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
 async fn real_etcd_is_compacted_at_the_newest_observed_revision() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let etcds = Etcds::start("etcd");
-    let (mut view, mut state, _) = etcds.controller();
-    let ClusterState { connections, health, maintenance, .. } = &mut state;
-    etcds.fill(|_| "key".into()).await;
+    let (mut view, mut state, context) = etcds.controller();
+    observe_all_healthy(&mut view, &mut state, &context).await;
+    etcds.etcdctl(&["put", "key", "value"]).unwrap();
+    observe_all_healthy(&mut view, &mut state, &context).await;
 
-    let mut reading = observe::etcd::read(&view, connections, health).await.unwrap();
-    let mut statuses: Vec<_> =
-        reading.members.iter_mut().filter_map(|member| member.status.as_mut()).collect();
     // One member lags at the observation, and a write follows the observation.
-    statuses[0].revision = 1;
-    view.etcd = Ok(reading);
+    let members = &mut view.etcd.as_mut().unwrap().members;
+    let statuses = members.iter_mut().filter_map(|member| member.status.as_mut());
+    statuses.min_by_key(|status| status.revision).unwrap().revision = 1;
     let newest = view.statuses().map(|status| status.revision).max().unwrap();
     etcds.etcdctl(&["del", "key"]).unwrap();
 
-    assert_eq!(compact(&view, connections, maintenance).await.unwrap(), Applied::Done);
+    let ClusterState { connections, maintenance, .. } = &mut state;
+    let since = Instant::now();
+    while compact(&view, connections, maintenance).await.unwrap() == Applied::NotYet {
+        assert!(since.elapsed() < DEADLINE, "the compaction is never accepted");
+    }
     let read_at = |revision: i64| etcds.etcdctl(&["get", "key", &format!("--rev={revision}")]);
     assert!(read_at(newest - 1).is_err_and(|error| error.contains("has been compacted")));
     read_at(newest).unwrap();
