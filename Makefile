@@ -1,4 +1,4 @@
-# The targets that need a bed or etcd install what they need (Debian packages, as root). docs/development.md says more.
+# The targets install the tools that they need into a cache, and as root also Debian packages. docs/development.md says more.
 #   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
@@ -24,25 +24,28 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check test soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts disasters small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs site dist dist-tag publish advisories build build-release packages claim-target
+.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check lint test integration core-soak soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts disasters small-disk test-arm64 check-macos bench bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs site dist dist-tag publish advisories build build-release toolchain packages claim-target
 
 help: ## This list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
 
-packages: claim-target
-	@tests/packages.sh
+toolchain:
+	@tests/toolchain.sh
+
+packages: toolchain
+	@tests/machine.sh bed >&2
 
 claim-target:
 	@tests/claim-target.sh
 
-build: packages
+build: toolchain
 	@cargo build --locked --workspace --bin etcd-operator --bin bed --bin witness
 
 # Without -p, the dependencies would get the features that the tests' crates ask for.
-build-release: packages
+build-release: toolchain
 	@cargo build --locked --release -p etcd-operator --bin etcd-operator
 
-demo: ## Installs the package on a real control plane, pivots, scales, heals and restores (KEEP=1 leaves the bed up)
+demo: ## Installs the package on a real control plane, pivots, scales, heals and restores; without root it uses kind (KEEP=1 leaves the bed up)
 	@tests/demo.sh
 
 demo-kubeadm: ## Creates a cluster with kubeadm, adopts its etcd, cuts the power, undeletes a namespace, and releases it
@@ -54,7 +57,7 @@ demo-kind: ## Pivots and scales on kind, and kills the leader's container; needs
 kind-image: ## Builds the image localhost/etcd-operator:kind in Docker, and the commands in target/kind/bin
 	@tests/kind/image.sh
 
-bed: build ## A control plane on one boot etcd, with the operator installed, just before the pivot
+bed: packages build ## A control plane on one boot etcd, with the operator installed, just before the pivot
 	@$(BED) up --api-server-etcd $(API_SERVER_ETCD) && $(BED) install
 
 pivot: ## Runs the pivot on that bed
@@ -63,7 +66,7 @@ pivot: ## Runs the pivot on that bed
 handover: ## Replaces the temporary control plane by one on each node
 	@target/bed/bin/bed handover
 
-bed-kubeadm: build ## A cluster made by kubeadm init and join, with the operator's image on its nodes
+bed-kubeadm: packages build ## A cluster made by kubeadm init and join, with the operator's image on its nodes
 	@$(BED) up --kubeadm
 
 adopt: ## Adopts the etcd of that cluster; ARGS=--check
@@ -78,16 +81,25 @@ bed-down: ## Removes the bed
 check: claim-target ## Formatting, clippy and cargo test; needs only Rust and a C toolchain
 	@tests/suites.sh check
 
-test: packages ## What CI runs: check, a fixed selection of the integration tests, the journey and an adoption
+lint: toolchain ## All linters, the alert rules' tests and the site's links
+	@tests/suites.sh lint
+
+test: toolchain ## Unit and integration tests, and as root the journey and an adoption; says what this machine cannot run
 	@tests/suites.sh test
+
+integration: toolchain ## Only the integration tests of make test; FILTER=
+	@tests/suites.sh integration
 
 advisories: ## Checks the dependencies against RustSec's security advisories, which it downloads
 	@PATH="$$(tests/tools.sh deny):$$PATH" cargo deny --locked check advisories
 
-soak: packages ## Every test that has not passed on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
+core-soak: toolchain ## What a release needs: lint, test, a scenario of each subject and the upgrade from the last release
+	@CORE=1 tests/soak.sh run
+
+soak: toolchain ## Every test that has not passed on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
 	@tests/soak.sh run
 
-soak-status: claim-target ## The shards of the soak, and their results on this commit
+soak-status: claim-target ## The shards of the soak, and their results on this commit; CORE=1 shows the core soak
 	@tests/soak.sh status
 
 model: claim-target ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
@@ -100,36 +112,37 @@ year: claim-target ## A simulated year of a continuous backup, on nodes and in b
 	@cargo test --locked --workspace --test year -- --include-ignored
 
 conformance: build ## The relay under the API server's storage tests and a linearizability check; FILTER=storage or linearizable
+	@tests/packages.sh jq
 	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)
 
 crash-points: claim-target ## The simulated controller and agents crash at every one of their calls; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-simulation --test simulation -E 'test(/^operator::/) & test(/$(or $(FILTER),.)/)'
 
-power-cuts: packages ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
+power-cuts: toolchain ## Cuts the power of all nodes in each operation, and drops unsynced data; CUTS=100, TEST_SEED=, FILTER=adoption or pivot
 	@tests/suites.sh power-cuts
 
 salvage-cuts: build ## Salvages seeded power cuts on three versions of etcd, beside etcdutl and bbolt; CUTS=200, TEST_SEED=
 	@BBOLT=$$(tests/tools.sh bbolt)/bbolt ETCD_BIN=$$(tests/tools.sh etcd) \
 		cargo test --locked --workspace --test integration salvage::cuts::of_ -- --ignored --nocapture
 
-disasters: packages ## Plays seeded sequences of disasters on real etcds, and judges each way back; SEEDS=500, TEST_SEED=
+disasters: toolchain ## Plays seeded sequences of disasters on real etcds, and judges each way back; SEEDS=500, TEST_SEED=
 	@ETCD_BIN=$$(tests/tools.sh etcd) cargo test --locked --workspace --test disasters many_seeds -- --ignored --nocapture
 
-small-disk: packages ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
+small-disk: toolchain ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
 	@tests/suites.sh small-disk
 
-test-arm64: packages ## Builds the packages for arm64, and runs that binary's tests of the formats, the relay and doctor under qemu-user
+test-arm64: toolchain ## Builds the packages for arm64, and runs that binary's tests of the formats, the relay and doctor under qemu-user
 	@tests/arm64.sh
 
-check-macos: packages ## Compiles the kubectl plugin for macOS, without linking it
+check-macos: toolchain ## Compiles the kubectl plugin for macOS, without linking it
 	@tests/macos.sh
 
 bench: export BED_OPERATOR_BIN ?= $(RELEASE_BIN)
-bench: build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), footprint, relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, rebuild, undelete, fifty_clusters or many_nodes
+bench: packages build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), footprint, relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, rebuild, undelete, fifty_clusters or many_nodes
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: build-release ## Backups compared with etcdctl, zstd and etcdutl; GB=4
-	@tests/packages.sh zstd time
+	@tests/packages.sh jq zstd time
 	@tests/bench/backup.sh
 
 bench-history: build build-release ## The cost of a continuous backup, and the restore of a million changes; GB=4
@@ -141,16 +154,17 @@ bench-usage: build-release ## `snapshot usage`, `snapshot salvage` and `doctor` 
 	@OPERATOR=$(RELEASE_BIN) tests/bench/usage.sh
 
 bench-relay: build-release ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
+	@tests/packages.sh jq
 	@RELAY_BIN=$(RELEASE_BIN) tests/conformance/run.sh cost
 
 mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
 	@tests/mutants.sh $(FILTER)
 
-fuzz: packages ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, salvage, backup, segment, schedule, member or relay
+fuzz: toolchain ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, salvage, backup, segment, schedule, member or relay
 	@tests/packages.sh g++
 	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
 
-fuzz-chains: packages ## Compares our X.509 verifier with Go's on generated chains; CHAINS=1000000, TEST_SEED=
+fuzz-chains: toolchain ## Compares our X.509 verifier with Go's on generated chains; CHAINS=1000000, TEST_SEED=
 	@CHAINS=$(or $(CHAINS),1000000) TEST_SEED=$(or $(TEST_SEED),$$RANDOM) \
 		cargo test --locked --workspace --test integration chains::no_chain -- --ignored --nocapture
 

@@ -18,7 +18,7 @@ sudo rm -rf /usr/local/lib/android /usr/share/dotnet /usr/local/.ghcup
 
 code=0
 # sudo would reset both variables, by which Go, micromamba and Rust's toolchain are found.
-sudo env "PATH=$PATH" "HOME=$HOME" "$@" || code=$?
+sudo env "PATH=$PATH" "HOME=$HOME" CI=true "$@" || code=$?
 if [ "$code" != 0 ]; then
     # An archive, because only root can read some of the logs, and an artifact's file names may have no colons.
     sudo mkdir -p target

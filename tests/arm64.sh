@@ -2,7 +2,7 @@
 # Packages the binary for arm64, and runs this machine's integration tests against it under qemu-user (`make test-arm64`).
 set -euo pipefail
 cd "$(dirname "$0")/.."
-tests/packages.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user
+tests/packages.sh gcc-aarch64-linux-gnu libc6-dev-arm64-cross qemu-user jq
 rustup target add aarch64-unknown-linux-gnu
 work=$(mktemp -d)
 binfmt=/proc/sys/fs/binfmt_misc

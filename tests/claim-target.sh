@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Rust's target directory is shared by all checkouts. Cargo tells old from new by the files' times alone, so with two
-# checkouts it would take the other one's code for this one's: when another one built last, this one's sources are made new.
+# Rust's target directory is shared by all checkouts. Cargo tells old from new by the files' times alone, so it would take another
+# checkout's code for this one's. If another one built last, cargo is made to forget the workspace's crates.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 mark=${CARGO_TARGET_DIR:?}/.checkout
-if [ "$(cat "$mark" 2> /dev/null || true)" != "$PWD" ]; then
+# The directory's time of birth tells two archives apart that were unpacked at one path.
+checkout="$PWD $(stat -c %W .)"
+if [ "$(cat "$mark" 2> /dev/null || true)" != "$checkout" ]; then
     mkdir -p "$CARGO_TARGET_DIR"
-    git ls-files -z | xargs -0 touch -c
-    printf '%s\n' "$PWD" > "$mark"
+    rm -rf "$CARGO_TARGET_DIR"/{*,*/*}/.fingerprint/etcd-operator-*
+    echo "$checkout" > "$mark"
 fi

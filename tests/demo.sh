@@ -9,8 +9,6 @@ bed=$built/bed
 log=target/demo.log
 package=$PWD/target/demo
 image=etcd-operator.test/etcd-operator:demo
-mkdir -p target
-: > "$log"
 has_bed=''
 # shellcheck source=tests/steps.sh
 . tests/steps.sh
@@ -39,19 +37,33 @@ clean_up() {
     [ "$code" != 0 ] || printf '\nDone in %d min %d s.\n' $((SECONDS / 60)) $((SECONDS % 60))
     exit "$code"
 }
-trap clean_up EXIT
-trap 'exit 130' INT TERM
+
+# Returns if the bed can run here. Otherwise it runs the demo on kind instead, or says what each of the two lacks.
+choose_platform() {
+    local bed_lacks kind_lacks
+    if bed_lacks=$(tests/machine.sh root rust go && tests/machine.sh bed); then return; fi
+    printf 'The test bed cannot run here:\n  %s\n' "${bed_lacks//$'\n'/$'\n  '}" >&2
+    if [ "${1:-}" = kubeadm ]; then
+        echo "docs/kind.md shows an adoption on kind, which needs no root." >&2
+    elif kind_lacks=$(tests/machine.sh kind); then
+        echo "The demo uses kind instead." >&2
+        exec tests/kind/demo.sh
+    else
+        printf 'Nor can kind, which needs no root:\n  %s\nThe demo needs one of the two.\n' "${kind_lacks//$'\n'/$'\n  '}" >&2
+    fi
+    exit 1
+}
 
 install_tools() {
-    tests/packages.sh
-    tests/claim-target.sh
+    tests/toolchain.sh
     for tool in helm kubernetes; do tests/tools.sh "$tool"; done
 }
 
 build() {
     # Beside cargo, which cannot keep all cores busy from start to end.
     tests/tools.sh etcd &
-    cargo build --locked --workspace --bin etcd-operator --bin bed --bin workload
+    # Flags in the environment would replace those of .cargo/config.toml, which make the binary static.
+    env -u RUSTFLAGS cargo build --locked --workspace --bin etcd-operator --bin bed --bin workload
     wait $!
 }
 
@@ -186,10 +198,14 @@ adopt_and_release() {
 }
 
 [ ! -e target/bed/state.json ] || { echo "A bed is up already: run make bed-down first." >&2; exit 1; }
+choose_platform "$@"
+: > "$log"
+trap clean_up EXIT
+trap 'exit 130' INT TERM
 echo "The details are in $log."
-step "Installing packages and Kubernetes (without micromamba, the first time: 7 min)" install_tools
+step "Installing Kubernetes and Helm (without micromamba, the first time: 7 min)" install_tools
 step "Building the operator and etcd (the first time: 10 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
-export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH
+export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH:/usr/sbin:/sbin
 if [ "${1:-}" = kubeadm ]; then adopt_and_release; else journey; fi

@@ -1,31 +1,43 @@
 #!/usr/bin/env bash
-# Installs the Debian packages that the build and the tests need, and those that are named, and says which. Go and Rust are the reader's own.
+# Makes sure that the machine has these Debian packages, or their programs from elsewhere. Only root installs any, and none is ever removed.
+# If one stays missing, this prints why and fails.
+# usage: packages.sh PACKAGE...
 set -euo pipefail
-# libprotobuf-dev: google/protobuf/*.proto, which protobuf-compiler only recommends.
-packages=(gcc libc6-dev protobuf-compiler libprotobuf-dev containerd runc haproxy iptables iproute2 containernetworking-plugins conntrack curl jq openssl socat util-linux procps "$@")
+PATH=$PATH:/usr/sbin:/sbin
+
+has() { command -v "$1" > /dev/null; }
+
+# Programs count, because other distributions have them too, and Docker's own package brings containerd and runc.
+is_present() {
+    case $1 in
+        containerd) has containerd && has ctr ;;
+        containernetworking-plugins) [ -x /usr/lib/cni/bridge ] || [ -x /opt/cni/bin/bridge ] ;;
+        e2fsprogs) has mkfs.ext4 ;;
+        iproute2) has ip && has tc ;;
+        perl-base) has perl ;;
+        procps) has pgrep ;;
+        *) type -P "$1" > /dev/null || [ "$(dpkg-query -W -f '${db:Status-Status}' "$1" 2> /dev/null)" = installed ] ;;
+    esac
+}
+
+fail() { echo "missing packages: ${missing[*]} ($1)"; exit 1; }
+
 missing=()
-for package in "${packages[@]}"; do
-    dpkg-query -W -f '${db:Status-Status}' "$package" 2> /dev/null | grep -qx installed || missing+=("$package")
-done
-for program in go cargo; do
-    command -v "$program" > /dev/null || { echo "$program is missing: install Go 1.26 or newer and Rust (rustup)" >&2; exit 1; }
-done
-# go.mod's version; GOTOOLCHAIN=auto of an older Go would fetch it, which not every machine allows.
-have=$(go env GOVERSION 2> /dev/null || true)
-if [ "$(printf 'go1.26\n%s\n' "$have" | sort -V | head -n 1)" != go1.26 ]; then
-    echo "Go 1.26 or newer is needed, and this is ${have:-unknown} (Debian's own is too old): see go.dev/doc/install" >&2; exit 1
+for package; do is_present "$package" || missing+=("$package"); done
+[ "${#missing[@]}" != 0 ] || exit 0
+has apt-get || fail "these are Debian's names; install them with your package manager"
+[ "$(id -u)" = 0 ] || fail "install them with apt-get, as root"
+
+echo "installing Debian packages: ${missing[*]}" >&2
+# One broken repository fails the update, although the others may have the packages.
+apt-get update -qq >&2 || true
+# RUNLEVEL=1 keeps the packages' services from starting where there is no systemd.
+if ! output=$(DEBIAN_FRONTEND=noninteractive RUNLEVEL=1 \
+    apt-get install -y -q --no-remove --no-install-recommends -o DPkg::Lock::Timeout=120 "${missing[@]}" 2>&1 < /dev/null); then
+    echo "$output" >&2
+    fail "apt-get said: $(tail -n 1 <<< "$output")"
 fi
-[ "${#missing[@]}" = 0 ] && exit 0
-if [ "$(id -u)" != 0 ]; then
-    echo "missing Debian packages: ${missing[*]}; run as root, or: apt-get install ${missing[*]}" >&2
-    exit 1
-fi
-echo "installing Debian packages: ${missing[*]}"
-apt-get update -qq
-DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" > /dev/null
 # Debian starts these; the bed brings its own.
-for service in containerd haproxy; do
-    if command -v systemctl > /dev/null && systemctl is-active -q "$service" 2> /dev/null; then
-        case " ${missing[*]} " in *" $service "*) systemctl disable -q --now "$service" || true ;; esac
-    fi
+for package in "${missing[@]}"; do
+    case $package in containerd | haproxy) systemctl disable -q --now "$package" > /dev/null 2>&1 || true ;; esac
 done

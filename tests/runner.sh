@@ -2,25 +2,33 @@
 # Builds the tests, installs what they need, runs them and counts the results. suites.sh and soak.sh source this, and choose the tests.
 #   FILTER=REGEX    only the tests whose names match
 #   SOAK_LANES=N    beds that run side by side (default: one for each core, if each has 5 GiB of memory)
+# A selection is a file with lines of the catalog, whose format is in catalog.awk.
 export BED=${BED:?run this through make}
+# Flags in the environment would replace those of .cargo/config.toml, which make the binary static. A failed test is never retried.
+unset RUSTFLAGS NEXTEST_RETRIES
+PATH=$PATH:/usr/sbin:/sbin
+# shellcheck source=tests/needs.sh
+. tests/needs.sh
 
 die() { echo "$*" >&2; exit 1; }
 
+longest_shard_minutes=45
 lanes=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20); print (n < 1 ? 1 : n < most ? n : most)}' /proc/meminfo)}
 [[ $lanes =~ ^[1-9][0-9]?$ ]] || die "SOAK_LANES=$lanes: give a number of beds from 1 to 99"
 
 scratch=$(mktemp -d)
-WORLD_DISKS=$(mktemp -d -p /dev/shm)
+WORLD_DISKS=$(mktemp -d -p /dev/shm 2> /dev/null || mktemp -d)
 export WORLD_DISKS
-touch "$scratch/counts"
+touch "$scratch"/{counts,obstacles}
 has_beds=''
 # The file to which the output of the checks and of nextest is appended.
 transcript=/dev/null
-# Whether nextest runs `all` tests, or `only` the ignored ones.
-run_ignored=all
+# The process group of the command that runs in the background.
+background=''
 
 clean_up() {
     trap '' INT TERM
+    [ -z "$background" ] || { kill -- "-$background" 2> /dev/null && wait "$background"; } || true
     if [ -n "$has_beds" ]; then
         "$BED" down || true
         rm -rf target/bed/frozen/scenario-*
@@ -29,6 +37,23 @@ clean_up() {
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
+
+# usage: start_in_background COMMAND...   In a process group of its own, so that clean_up can stop all of it.
+start_in_background() {
+    set -m
+    "$@" > "$scratch/background" 2>&1 < /dev/null &
+    background=$!
+    set +m
+}
+
+# Waits for that command, and prints its output.
+finish_background() {
+    local code=0
+    wait "$background" || code=$?
+    background=''
+    cat "$scratch/background"
+    return "$code"
+}
 
 # usage: tool NAME   Puts it on the PATH.
 tool() {
@@ -47,11 +72,50 @@ use_seed() {
 # Every call of cargo names the same packages: others would change the dependencies' features, and rebuild them.
 build() { cargo build --locked --workspace --all-targets || die "the build failed"; }
 
-# usage: nextest list|run FILTERSET [ARGUMENT...]
-nextest() { cargo nextest "$1" --locked --workspace --cargo-quiet --color never --run-ignored "$run_ignored" -E "($2) & test(/${FILTER:-.}/)" "${@:3}"; }
+nextest() { cargo nextest "$1" --locked --workspace --cargo-quiet --color never "${@:2}"; }
 
-# usage: list FILTERSET   Prints the binary and the name of each test that it and FILTER select.
-list() { nextest list "$1" --message-format oneline; }
+# usage: declarations PROGRAM   Prints the name of each of its tests, and the reason if it is ignored.
+declarations() {
+    local ignored
+    mapfile -t ignored < <("$1" --list --ignored | sed -n 's/: test$//p')
+    "$1" --list | sed -n 's/: test$//p' | sort | comm -23 - <(printf '%s\n' "${ignored[@]}" | sort)
+    [ "${#ignored[@]}" != 0 ] || return 0
+    # The test harness prints a reason only when it is asked to run the test.
+    "$1" --color never --exact "${ignored[@]}" | sed -nE 's/ ignored$/&, no reason/; s/^test ([^ ]+) .*\.\.\. ignored, /\1 /p'
+}
+
+# Writes all tests to $scratch/catalog.
+write_catalog() {
+    local binary program
+    tool nextest
+    nextest list --list-type binaries-only --message-format oneline --verbose |
+        sed -E 's/ \[bin: (.*)\] \[build platform.*/ \1/' |
+        while read -r binary program; do declarations "$program" | sed "s|^|$binary |"; done |
+        awk -f tests/catalog.awk > "$scratch/catalog"
+    verify_needs "$scratch/catalog"
+}
+
+# usage: select_tests CONDITION [SELECTION]   Prints the tests that meet a condition of awk and match FILTER.
+select_tests() {
+    awk -F '\t' '{binary = $1; name = $2; tier = $3; scheduling = $4; needs = $5}
+        name ~ ENVIRON["FILTER"] && ('"$1"')' "${2:-$scratch/catalog}"
+}
+
+# usage: skip_impossible SELECTION   Removes the tests whose needs this machine cannot meet, and notes why for the summary.
+skip_impossible() {
+    local needs need obstacle has_need skipped
+    mapfile -t needs < <(needs_of "$1")
+    # These two come first, so that nothing is installed or asked for that would not help.
+    for need in 'a test bed' root "${needs[@]}"; do
+        has_need="index(\",\" needs \",\", \",$need,\")"
+        skipped=$(select_tests "$has_need" "$1" | wc -l)
+        [ "$skipped" != 0 ] || continue
+        if obstacle=$(obstacle_to "$need") && [ -z "$obstacle" ]; then continue; fi
+        printf '%5d that need %s: %s\n' "$skipped" "$need" "${obstacle//$'\n'/; }" >> "$scratch/obstacles"
+        select_tests "!$has_need" "$1" > "$scratch/possible"
+        mv "$scratch/possible" "$1"
+    done
+}
 
 # usage: count NAME tests|checks PASSED FAILED SECONDS [EXIT_CODE]   With an exit code, a run in which nothing passed is a failure.
 count() {
@@ -64,30 +128,25 @@ count() {
 summarize() {
     echo
     cut -f 2 "$scratch/counts"
-    awk -v tier="$1" -v total="$2" -v seconds="$SECONDS" '
-        {passed += $2; failed += $3}
-        $1 == "tests" {ran += $2 + $3}
-        END {
-            printf "%s took %d min %d s\n\n%d passed, %d failed, %d skipped\n", tier, seconds / 60, seconds % 60, passed, failed, total - ran
-            exit failed > 0
-        }' "$scratch/counts"
+    printf '%s took %d min %d s\n\n' "$1" $((SECONDS / 60)) $((SECONDS % 60))
+    awk -v total="$2" -f tests/summary.awk "$scratch/counts" "$scratch/obstacles"
 }
 
-# shellcheck disable=SC2034 # The scripts that source this one read it.
-all_checks=(fmt clippy deny shellcheck actionlint go-vet alerts site shards)
+all_checks=(fmt clippy deny shellcheck actionlint go-vet alerts site)
+
+lint_scripts() { find .cargo deploy src tests -name '*.sh' ! -path 'tests/bench/*' ! -path tests/fuzz.sh -exec shellcheck .ci/run {} +; }
 
 run_check() {
     case $1 in
         fmt) cargo fmt --all --check ;;
         clippy) cargo clippy --locked -q --workspace --all-targets -- -D warnings ;;
         deny) tool deny && cargo deny --locked --log-level error check bans licenses sources ;;
-        shellcheck) tests/packages.sh shellcheck && git ls-files -z -- '*.sh' .ci/run ':!tests/bench' ':!tests/fuzz.sh' | xargs -0 shellcheck ;;
+        shellcheck) tests/packages.sh shellcheck && lint_scripts ;;
         # Without shellcheck, it would silently skip the workflows' scripts.
-        actionlint) tests/packages.sh shellcheck && tool actionlint && actionlint ;;
+        actionlint) tests/packages.sh shellcheck && tool actionlint && actionlint .github/workflows/*.yml ;;
         go-vet) go vet -C tests/conformance ./... ;;
         alerts) tests/monitoring.sh ;;
         site) deploy/site/build.sh ;;
-        shards) tests/soak.sh verify ;;
         *) die "there is no check $1" ;;
     esac
 }
@@ -101,57 +160,23 @@ check() {
     count "$1" checks "$passed" $((1 - passed)) $((SECONDS - started))
 }
 
-# usage: suite NAME FILTERSET [ARGUMENT...]
+# usage: suite NAME SELECTION [ARGUMENT...]
 suite() {
     printf '\n== %s\n' "$1"
-    local started=$SECONDS code=0 ran passed
+    local started=$SECONDS code=0 passed
     rm -f "$scratch/output"
+    awk -f tests/nextest.awk "$2" .config/nextest.toml > "$scratch/nextest.toml"
     # tee outlives an interrupt, because nextest still writes while it stops its tests.
-    nextest run "$2" --no-tests fail --status-level pass "${@:3}" 2>&1 | (trap '' INT TERM; tee -a "$transcript" "$scratch/output") || code=$?
-    read -r ran passed < <(sed -nE 's/^ *Summary \[.*\] ([0-9]+)(\/[0-9]+)? tests? run: ([0-9]+) passed.*/\1 \3/p' "$scratch/output" | tail -n 1) || true
-    count "$1" tests "${passed:-0}" $((${ran:-0} - ${passed:-0})) $((SECONDS - started)) "$code"
+    nextest run --config-file "$scratch/nextest.toml" --run-ignored all --no-tests fail --status-level pass "${@:3}" 2>&1 |
+        (trap '' INT TERM; tee -a "$transcript" "$scratch/output") || code=$?
+    passed=$(sed -nE 's/^ *Summary \[.*\] [0-9/]+ tests? run: ([0-9]+) passed.*/\1/p' "$scratch/output" | tail -n 1)
+    # A test that was selected and did not run is a failure too.
+    count "$1" tests "${passed:-0}" $(($(wc -l < "$2") - ${passed:-0})) $((SECONDS - started)) "$code"
 }
 
-# usage: install_for FILTERSET   Installs what these tests need, beforehand: a lane has no network, and a build would starve other tests.
-install_for() {
-    local selected name
-    selected=$(list "$1")
-    [ -n "$selected" ] || die "FILTER=${FILTER:-} selects no test"
-    tool helm
-    ETCD_BIN=$(tests/tools.sh etcd)
-    KUBE_BIN=$(tests/tools.sh kubernetes)
-    S3_BIN=$(tests/tools.sh s3)
-    export ETCD_BIN KUBE_BIN S3_BIN
-
-    needs() { ! grep -qE "$1" <<< "$selected" || "${@:2}" > /dev/null; }
-    needs '_3_5|_1_3[03]|a_streamed_list' tests/tools.sh etcd-3.5
-    needs '_3_7|a_streamed_list|rollout::version' tests/tools.sh etcd-3.7
-    # kubeadm chooses the version of etcd.
-    case $("$KUBE_BIN/kubeadm" version -o short) in
-        v1.3[0-3].*) needs '::e2e ' tests/tools.sh etcd-3.5 ;;
-        v1.37.*) needs '::e2e ' tests/tools.sh etcd-3.7 ;;
-    esac
-    needs pivot::bootkube tests/tools.sh bootkube-step
-    needs preflight::what_cannot tests/tools.sh etcd-too-old
-    needs the_etcd_of_debian tests/tools.sh etcd-debian
-    needs kubernetes_1_30 tests/tools.sh kubernetes 1.30
-    needs _1_33 tests/tools.sh kubernetes 1.33
-    needs 'kubeadm::.*1_33' tests/tools.sh kubernetes 1.34
-    needs kubernetes_1_37 tests/tools.sh kubernetes 1.37
-    needs rollout::from_release tests/tools.sh release
-    needs 'kubeadm::from_release::.*0_3_0' tests/tools.sh release 50cd836
-    needs _0_4_0 tests/tools.sh release 6742636
-    selected=$(sed '/0_[34]_0/d' <<< "$selected") needs kubeadm::from_release tests/tools.sh release 4129e36
-    needs '::e2e inputs::' tests/tools.sh prometheus
-    for name in kind kind-host kind-node; do needs '::e2e kind::' tests/tools.sh "$name"; done
-    needs history::encryption tests/tools.sh age
-    needs '::integration |slow_members|slow_disk' tests/packages.sh strace zstd
-    command -v npm > /dev/null || needs buckets::azure tests/packages.sh nodejs npm
-}
-
-# usage: on_loopback NAME FILTERSET
+# usage: on_loopback NAME SELECTION
 on_loopback() {
-    install_for "$2"
+    provide_all "$2"
     # .config/nextest.toml says how many of these threads a test takes. ports.rs has ranges for 20 tests.
     local threads=$((3 * $(nproc)))
     suite "$1" "$2" --profile integration --test-threads $((threads < 18 ? threads : 18))
@@ -159,10 +184,10 @@ on_loopback() {
 
 require_no_bed() { [ ! -e target/bed/state.json ] || die "a bed is up, and the scenarios would remove it: run make bed-down first"; }
 
-# usage: in_lanes NAME FILTERSET [ARGUMENT...]
+# usage: in_lanes NAME SELECTION [ARGUMENT...]
 in_lanes() {
     require_no_bed
-    install_for "$2"
+    provide_all "$2"
     has_beds=1
     "$BED" prepare-lanes
     local -x "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUNNER=tests/lane.sh"
@@ -170,12 +195,23 @@ in_lanes() {
     "$BED" down
 }
 
-# usage: outside_lanes NAME FILTERSET   For the tests of the bed that look at the whole machine.
+# usage: outside_lanes NAME SELECTION   For the tests of the bed that look at the whole machine.
 outside_lanes() {
     require_no_bed
-    install_for "$2"
+    provide_all "$2"
     has_beds=1
     suite "$1" "$2" --test-threads 1
 }
 
-has_loop_device() { losetup --find > /dev/null 2>&1; }
+# usage: run_part CONDITION RUNNER NAME [ARGUMENT...]   Takes the tests that meet the condition out of $scratch/selection, and runs them.
+run_part() {
+    select_tests "$1" "$scratch/selection" > "$scratch/part"
+    select_tests "!($1)" "$scratch/selection" > "$scratch/rest"
+    mv "$scratch/rest" "$scratch/selection"
+    [ ! -s "$scratch/part" ] || "$2" "$3" "$scratch/part" "${@:4}"
+}
+
+# Prints SHARD BINARY NAME core|nightly for each test of the soak, and fails unless each is in exactly one shard.
+assign_shards() {
+    printf 'checks\t%s\tcheck\n' "${all_checks[@]}" | awk -v longest="$longest_shard_minutes" -f tests/shards.awk tests/shards.txt - "$scratch/catalog"
+}

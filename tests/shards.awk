@@ -1,5 +1,5 @@
 # Assigns each test to its shard, and fails unless that is exactly one.
-# usage: awk -v longest=MINUTES -f shards.awk shards.txt TESTS   Reads lines of BINARY NAME, and prints SHARD BINARY NAME.
+# usage: awk -v longest=MINUTES -f shards.awk shards.txt CATALOG   Prints SHARD BINARY NAME core|nightly.
 
 function fail(message) {
     print "tests/shards.txt: " message > "/dev/stderr"
@@ -23,6 +23,9 @@ NR == FNR {
 }
 
 {
+    split($0, columns, "\t")
+    tier = columns[3]
+    if (tier == "on request") next
     # nextest names a test target PACKAGE::TARGET, a library PACKAGE, and a program PACKAGE::bin/NAME.
     target = $1
     if (target != "checks" && (target ~ /\// || !sub(/.*::/, "", target))) target = "unit"
@@ -30,7 +33,7 @@ NR == FNR {
     while (!(module in shard_of) && sub(/::[^:]*$/, "", module)) continue
     if (module in shard_of) {
         is_used[module] = 1
-        print shard_of[module], $1, $2
+        print shard_of[module], $1, $2, tier == "soak" ? "nightly" : "core"
     } else {
         fail(target "::" $2 " is in no shard: add its module to one")
     }

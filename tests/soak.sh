@@ -2,21 +2,19 @@
 # Runs every test once for a commit, in the shards of shards.txt. docs/development.md describes the soak.
 # usage: soak.sh run      runs what has not passed on this commit
 #        soak.sh status   prints the results, and fails unless every test has passed
-#        soak.sh verify   checks that every test is in exactly one shard
 #        soak.sh shards   prints the shards' names as a JSON array, for the nightly workflow; builds nothing
+#   CORE=1          only the core soak, which a release needs
 #   SHARD=NAME      run: only this shard
 #   FILTER=REGEX    run: the tests whose names match, even if they have passed
 #   TEST_SEED=N     seed of the random tests (default: derived from the commit)
 set -euo pipefail
 verb=${1:-}
-[[ $verb =~ ^(run|status|verify|shards)$ ]] || { echo "usage: soak.sh run|status|verify|shards" >&2; exit 2; }
+[[ $verb =~ ^(run|status|shards)$ ]] || { echo "usage: soak.sh run|status|shards" >&2; exit 2; }
 cd "$(dirname "$0")/.."
-mapfile -t shards < <(awk '/^[a-z]/ && $1 != "none" {print $1}' tests/shards.txt)
+mapfile -t shards < <(awk '/^[a-z]/ {print $1}' tests/shards.txt)
 [ "$verb" != shards ] || exec jq -nc '$ARGS.positional' --args "${shards[@]}"
 # shellcheck source=tests/runner.sh
 . tests/runner.sh
-
-longest_minutes=45
 
 # Names what is tested: the commit, with a digest of any uncommitted changes and of the variables that change what a pass means.
 revision() {
@@ -44,14 +42,14 @@ results() {
         END {
             while ((getline < tests) > 0) {
                 test = $2 " " $3
-                if ($1 != "none") print $0, (test in result ? result[test] : "pending"), seconds[test] + 0
+                print $1, $2, $3, (test in result ? result[test] : "pending"), seconds[test] + 0
             }
         }'
 }
 
 status() {
-    printf '\nThe soak of %s\nTranscripts: %s\n\n' "$tested" "$directory"
-    results | awk -v order="${shards[*]}" '
+    printf '\nThe %s of %s\nTranscripts: %s\n\n' "$title" "$tested" "$directory"
+    results | awk -v title="$title" -v order="${shards[*]}" '
         $4 == "failed" {notes = notes "failed: " $3 " (" $1 ")\n"}
         $4 == "flaky" {notes = notes "passed after a failure: " $3 " (" $1 ")\n"; $4 = "passed"}
         {n[$1, $4]++; n["total", $4]++; seconds[$1] += $5; seconds["total"] += $5}
@@ -60,53 +58,34 @@ status() {
             rows = split(order " total", shard)
             for (i = 1; i <= rows; i++) {
                 s = shard[i]
-                printf "%-20s %7d %7d %8d %13.1f\n", s, n[s, "passed"], n[s, "failed"], n[s, "pending"], seconds[s] / 60
+                if (s in seconds) printf "%-20s %7d %7d %8d %13.1f\n", s, n[s, "passed"], n[s, "failed"], n[s, "pending"], seconds[s] / 60
             }
             left = NR - n["total", "passed"]
-            printf "\n%sThe soak is %s.\n", notes, left ? "not complete" : "complete"
+            printf "\n%sThe %s is %s.\n", notes, title, left ? "not complete" : "complete"
             exit left > 0
         }'
-}
-
-# usage: skip REGEX WHAT_IS_MISSING   These tests stay pending.
-skip() {
-    awk -v tests="$1" -v missing="$2" '$3 ~ tests {print "skipped, needs " missing ": " $3}' "$scratch/todo"
-    sed -i -E "/$1/d" "$scratch/todo"
 }
 
 # Writes the tests of this run to $scratch/todo, in the format of `results`.
 choose() {
     results | awk -v shard="${SHARD:-}" 'shard == "" || $1 == shard' > "$scratch/candidates"
     if [ -n "${FILTER:-}" ]; then
-        list 'all()' | sed 's/.*/ & /' > "$scratch/matches"
-        grep -Ff "$scratch/matches" "$scratch/candidates" > "$scratch/todo" || die "FILTER=$FILTER selects no test of ${SHARD:-the soak}"
+        awk '$2 != "checks" && $3 ~ ENVIRON["FILTER"]' "$scratch/candidates" > "$scratch/todo"
+        [ -s "$scratch/todo" ] || die "FILTER=$FILTER selects no test of ${SHARD:-the $title}"
     else
         awk '$4 == "failed" || $4 == "pending"' "$scratch/candidates" > "$scratch/todo"
     fi
-    command -v micromamba > /dev/null || skip 'kubernetes_1_3[03]|kubeadm::.*1_33' micromamba
-    has_loop_device || skip 'loop_disks|power_cuts::' 'a loop device'
-    [ -z "${FILTER:-}" ] || [ -s "$scratch/todo" ] || die "FILTER=$FILTER selects no test that this machine can run"
 }
 
 # Cargo builds again for each suite, and tests read scripts and manifests from the checkout. So after a change, or a build of another
 # checkout in the same target directory, the results of the current shard may be those of other code.
 discard_if_changed() {
     [ "$transcript" != /dev/null ] || return 0
-    [ "$(revision)" != "$tested" ] || [ "$(cat "$CARGO_TARGET_DIR/.checkout")" != "$PWD" ] || return 0
+    [ "$(revision)" != "$tested" ] || [ "$(cat "$CARGO_TARGET_DIR/.checkout")" != "$builder" ] || return 0
     mv "$transcript" "$transcript.discarded"
     transcript=/dev/null
     echo "the checkout or its build changed during the soak, so this run of the shard does not count: run make soak again" >&2
     return 1
-}
-
-# usage: part SHARD KIND REGEX COMMAND [ARGUMENT...]   Runs the shard's remaining tests whose "BINARY NAME" match.
-part() {
-    local tests
-    # One regular expression for each binary keeps the filter below the kernel's limit for an argument.
-    tests=$(awk -v wanted="$3" '$0 ~ wanted {names[$1] = names[$1] "|" $2}
-        END {for (binary in names) printf "(binary_id(=%s) & test(/^(%s)$/)) | ", binary, substr(names[binary], 2)}' "$scratch/shard")
-    sed -i -E "/$3/d" "$scratch/shard"
-    [ -z "$tests" ] || "$4" "$1: $2" "${tests}none()" "${@:5}"
 }
 
 run_shard() {
@@ -119,15 +98,16 @@ run_shard() {
     for name in "${all_checks[@]}"; do
         if grep -qx "checks $name" "$scratch/shard"; then check "$name"; fi
     done
-    sed -i '/^checks /d' "$scratch/shard"
-    part "$1" bed '::e2e bed::(faults|lanes|power_cut)::' outside_lanes
-    part "$1" scenarios '::e2e ' in_lanes
-    part "$1" integration '::(integration|disasters) |real_etcd' on_loopback
-    part "$1" simulated '::(model|simulation) ' suite --profile simulation
-    part "$1" unit . suite
+    awk 'NR == FNR {is_wanted[$1, $2]; next} ($1, $2) in is_wanted' "$scratch/shard" "$scratch/catalog" > "$scratch/selection"
+    skip_impossible "$scratch/selection"
+    run_part 'scheduling == "no lane"' outside_lanes "$1: bed"
+    run_part 'needs ~ /a test bed/' in_lanes "$1: scenarios"
+    run_part 'needs != ""' on_loopback "$1: integration"
+    run_part 'binary ~ /::(model|simulation)$/' suite "$1: simulated" --profile simulation
+    run_part 1 suite "$1: unit"
     discard_if_changed
     transcript=/dev/null
-    [ $((SECONDS - started)) -le $((longest_minutes * 60)) ] || echo "the shard $1 took more than $longest_minutes min: split it in tests/shards.txt"
+    [ $((SECONDS - started)) -le $((longest_shard_minutes * 60)) ] || echo "the shard $1 took more than $longest_shard_minutes min: split it in tests/shards.txt"
 }
 
 run() {
@@ -138,21 +118,22 @@ run() {
     trap 'discard_if_changed || true; clean_up' EXIT
     for shard in "${shards[@]}"; do run_shard "$shard"; done
     status || true
-    summarize soak "$(grep -vc '^[^ ]* checks ' "$scratch/tests")"
+    summarize "$title" "$(wc -l < "$scratch/catalog")"
 }
 
 [ -z "${SHARD:-}" ] || printf '%s\n' "${shards[@]}" | grep -Fx -- "$SHARD" > /dev/null || die "SHARD=$SHARD: the shards are ${shards[*]}"
 overrides=$(env | sed -nE '/^(KUBERNETES_VERSION|WORLD_CASES|KEEPER_FREEZE_SECONDS|RELAY_FAULTS|SEEDS)=./p' | sort)
+git rev-parse HEAD > /dev/null || die "the soak keeps its results by commit, so it needs a Git clone"
 tested=$(revision)
+builder=$(cat "$CARGO_TARGET_DIR/.checkout")
+title=soak
+[ "${CORE:-}" != 1 ] || title='core soak'
 directory=$BED_CACHE/soak/$tested
-tool nextest
 build
-FILTER='' list 'all()' > "$scratch/all"
-printf 'checks %s\n' "${all_checks[@]}" >> "$scratch/all"
-awk -v longest="$longest_minutes" -f tests/shards.awk tests/shards.txt "$scratch/all" > "$scratch/tests"
+write_catalog
+assign_shards | awk 'ENVIRON["CORE"] != 1 || $4 == "core"' > "$scratch/tests"
 
 case $verb in
-    verify) echo "$(grep -vc '^none ' "$scratch/tests") tests are in ${#shards[@]} shards" ;;
     status) mkdir -p "$directory" && status ;;
     run) mkdir -p "$directory" && run ;;
 esac

@@ -6,7 +6,8 @@
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|lychee|mdbook|nextest|deny|mutants|prometheus|zig
 #        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
 #        tools.sh kind|kind-host|kind-node   kind, and the root file systems of tests/kind/host.sh
-#        tools.sh release [COMMIT]       the binary, deploy/ and crds/ of a release: 90f1caf (default), 4129e36, 50cd836 or 6742636
+#        tools.sh etcd-of-kubeadm        the etcd that the default version of kubeadm runs
+#        tools.sh release [RELEASE]      the binary, deploy/ and crds/ of a release, by version or commit (default: 0.1.0)
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
@@ -31,10 +32,16 @@ once() {
 }
 
 from_conda() { micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@"; }
-from_go() { GOBIN=$prefix/bin go install "$1"; }
-from_conformance() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C tests/conformance -trimpath -gcflags=all=-dwarf=false "./$1"; }
-# Outside of the checkout, whose cargo settings are for the operator.
-from_cargo() { (cd / && env -u CARGO_TARGET_DIR cargo install --locked --root "$prefix" "$1"); }
+# With the flags of bed/go/build.sh, so that the packages that they share are compiled once.
+from_go() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C "${2:-.}" -buildvcs=false -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' "$1"; }
+# Outside of the checkout, whose cargo settings are for the operator, but with its toolchain. Optimizing would take longer than the tools run.
+from_cargo() (
+    RUSTUP_TOOLCHAIN=${RUSTUP_TOOLCHAIN:-$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)}
+    export RUSTUP_TOOLCHAIN CARGO_PROFILE_DEV_DEBUG=false
+    cd /
+    cargo install --locked --debug --root "$prefix" --target-dir "$prefix/build" "$1"
+    rm -rf "$prefix/build"
+)
 
 # Unpacked, because installing the package would start its server.
 from_debian() {
@@ -65,9 +72,22 @@ from_git() {
 
 release() {
     case $1 in
-        90f1caf) once "release-$1" from_git "$1" bed bed ;;
-        4129e36 | 50cd836 | 6742636) once "release-$1" from_git "$1" dev debug ;;
-        *) echo "release $1: the releases are 90f1caf, 4129e36, 50cd836 and 6742636" >&2; exit 1 ;;
+        0.1.0 | 90f1caf) once release-90f1caf from_git 90f1caf bed bed ;;
+        0.2.0 | 4129e36) once release-4129e36 from_git 4129e36 dev debug ;;
+        0.3.0 | 50cd836) once release-50cd836 from_git 50cd836 dev debug ;;
+        0.4.0 | 6742636) once release-6742636 from_git 6742636 dev debug ;;
+        0.5.0 | c5ec0877) once release-c5ec0877 from_git c5ec0877 dev debug ;;
+        *) echo "release $1: the releases are 0.1.0 to 0.5.0" >&2; exit 1 ;;
+    esac
+}
+
+etcd_of_kubeadm() {
+    local directory
+    directory=$(tests/tools.sh kubernetes)
+    case $("$directory/kubeadm" version -o short) in
+        v1.3[0-3].*) tests/tools.sh etcd-3.5 ;;
+        v1.37.*) tests/tools.sh etcd-3.7 ;;
+        *) tests/tools.sh etcd ;;
     esac
 }
 
@@ -91,11 +111,12 @@ prebuilt_or() { if has_conda; then once "$1" from_conda "$2"; else once "$1" "${
 case ${1:-} in
     kubernetes) kubernetes "${2:-${KUBERNETES_VERSION:-}}" ;;
     etcd | etcd-3.5 | etcd-3.7 | etcd-too-old | s3) exec tests/bed/go/build.sh "$1" ;;
+    etcd-of-kubeadm) etcd_of_kubeadm ;;
     age) prebuilt_or age-1.3.1 age=1.3.1 from_go filippo.io/age/cmd/...@v1.3.1 ;;
     actionlint) once actionlint-1.7.12 from_go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
     bootkube-step)
         digest=$(cat tests/conformance/{go.sum,bootkube/*.go} | sha256sum | cut -c 1-16)
-        once "bootkube-step-$digest" from_conformance bootkube
+        once "bootkube-step-$digest" from_go ./bootkube tests/conformance
         ;;
     bbolt) once bbolt-1.4.3 from_go go.etcd.io/bbolt/cmd/bbolt@v1.4.3 ;;
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;

@@ -23,7 +23,7 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/tools
-      - run: deploy/hosted-runner.sh make test
+      - run: deploy/hosted-runner.sh .ci/run
       - if: failure()
         uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
         with:

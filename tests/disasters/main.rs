@@ -46,7 +46,7 @@ use sequence::Sequence;
 const SOAK_SEEDS: usize = 500;
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; alone"]
 fn known_disasters_and_a_few_seeds_return_no_wrong_data() {
     let mut cases = known::cases();
     cases.extend(drawn_cases(4));
@@ -54,7 +54,7 @@ fn known_disasters_and_a_few_seeds_return_no_wrong_data() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; alone"]
 fn many_seeds_return_no_wrong_data() {
     let seeds = variable("SEEDS").unwrap_or(SOAK_SEEDS);
     let summary = play_all(&drawn_cases(seeds));

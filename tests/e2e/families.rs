@@ -16,7 +16,7 @@ use crate::support::{Fixture, assert_clean, usage};
 const RATE: u32 = 10;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn ipv6_only_pivots_scales_and_heals() {
     let fixture = before_pivot(Family::Ipv6, 3);
     let nodes = fixture.bed.options().all();
@@ -49,7 +49,7 @@ fn ipv6_only_pivots_scales_and_heals() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn ipv6_only_is_adopted_heals_and_is_released() {
     let fixture = Fixture::kubeadm_in(Family::Ipv6, 3);
     let nodes = fixture.bed.options().all();
@@ -77,7 +77,7 @@ fn ipv6_only_is_adopted_heals_and_is_released() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn dual_stack_pivots_in_the_family_of_boot_etcd() {
     for family in [Family::Ipv6Ipv4, Family::Ipv4Ipv6] {
         let fixture = before_pivot(family, 2);
@@ -92,7 +92,7 @@ fn dual_stack_pivots_in_the_family_of_boot_etcd() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn dual_stack_is_adopted_in_the_family_of_its_members() {
     let fixture = Fixture::kubeadm_in(Family::Ipv6Ipv4, 1);
     assert_dual_stack(&fixture);

@@ -374,13 +374,13 @@ fn two_days_with_failovers_restores_clock_steps_and_outages() {
 }
 
 #[test]
-#[ignore = "slow: run with make year"]
+#[ignore = "soak"]
 fn two_months_with_failovers_restores_clock_steps_and_outages() {
     run(Load::Bursty, 60);
 }
 
 #[test]
-#[ignore = "slow: run with make year"]
+#[ignore = "soak"]
 fn a_month_without_deletions_takes_no_more_memory_or_requests_than_its_second_week() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;

@@ -353,13 +353,13 @@ fn a_bursty_cluster_on_a_large_disk_for_two_days() {
 }
 
 #[test]
-#[ignore = "slow: run with make year"]
+#[ignore = "on request"]
 fn a_bursty_cluster_on_a_small_disk_for_a_year() {
     run(Load::Bursty, SMALL, 365);
 }
 
 #[test]
-#[ignore = "slow: run with make year"]
+#[ignore = "soak"]
 fn the_other_loads_and_disks_for_two_weeks_each() {
     for (load, total) in
         [(Load::Idle, SMALL), (Load::Idle, LARGE), (Load::Busy, SMALL), (Load::Busy, LARGE)]

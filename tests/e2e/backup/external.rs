@@ -23,7 +23,7 @@ const NAMESPACE: &str = "etcd-backup";
 const SERVICE: &str = "/run/bed/shared/kubespray/etcd-service.sh";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_controller_alone_backs_up_kubesprays_etcd_across_a_restore_by_hand() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

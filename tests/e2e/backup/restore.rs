@@ -22,7 +22,7 @@ fn status(fixture: &Fixture) -> Value {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_restore_replaces_the_data_of_a_running_cluster() {
     let (fixture, copy) = with_backup(LIMIT);
     let before = status(&fixture);
@@ -178,7 +178,7 @@ fn undo_restore(fixture: &Fixture) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; one core"]
 fn a_backup_in_a_bucket_is_restored_through_a_node() {
     let fixture = Fixture::pivoted(1);
     let server = Server::up(HOST_IP);

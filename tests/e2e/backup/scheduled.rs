@@ -99,7 +99,7 @@ fn restored(fixture: &Fixture, file: &std::path::Path) -> (u64, u64) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn backups_are_stored_on_two_nodes_verified_and_pruned() {
     let fixture = Fixture::pivoted(3);
     let leader = fixture.leader();

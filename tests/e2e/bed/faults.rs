@@ -21,7 +21,7 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; no lane"]
 fn faults_take_effect_and_heal() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();

@@ -17,7 +17,7 @@ fn in_lane(number: &str, script: &str) -> Command {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; no lane"]
 fn lanes_are_isolated() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();

@@ -7,7 +7,7 @@ use crate::support::workload::RATE;
 use crate::support::{Fixture, seed_data};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn pause_of_one_node() {
     let fixture = Fixture::kubeadm(1);
     let endpoint = format!("https://{}:2379", fixture.bed.options().all()[0].ip());
@@ -23,7 +23,7 @@ fn pause_of_one_node() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn time_for_three_nodes() {
     let fixture = Fixture::kubeadm(3);
     for command in [&ADOPT[..], &["release"]] {

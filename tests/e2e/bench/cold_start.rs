@@ -3,7 +3,7 @@
 use crate::support::Fixture;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn the_operators_members_and_plain_static_pods_come_back() {
     // Each variant runs twice, because start times vary by seconds.
     let mut lines = Vec::new();

@@ -20,7 +20,7 @@ const IDLE_TIME: Duration = Duration::from_secs(120);
 const PASSES: f64 = 36.0;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn fifty_clusters_settle_and_rest() {
     let fixture = Fixture::direct(5);
     fixture.pivot(3);

@@ -35,13 +35,13 @@ const FIRST_SHARE: f64 = 0.75;
 const P99_LIMIT: Duration = Duration::from_secs(1);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn one_node() {
     compare(1, &["--allow-pause"]);
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn three_nodes() {
     compare(3, &[]);
 }

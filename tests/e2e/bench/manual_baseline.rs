@@ -151,7 +151,7 @@ fn print_result(actor: Actor, what: &str, took: Duration, verdict: &Verdict) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
     let failed = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(5);
@@ -186,7 +186,7 @@ fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn wiped_disks_of_a_gigabyte_are_replaced_like_by_hand() {
     let timings = Actor::all().into_iter().map(|actor| {
         let fixture = actor.fixture(3);

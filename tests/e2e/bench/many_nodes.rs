@@ -34,7 +34,7 @@ fn worker(number: u32) -> Value {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn five_thousand_workers_cost_the_controller_nothing() {
     let fixture = Fixture::pivoted(3);
     let nodes = fixture.bed.options().all();

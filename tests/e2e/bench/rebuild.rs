@@ -14,7 +14,7 @@ use crate::support::Fixture;
 use crate::support::backups::RECIPIENT;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn rebuild_beside_a_script() {
     let script = measure(by_script);
     println!("== the script: {script:.1?}");

@@ -109,7 +109,7 @@ fn recover_by_hand(fixture: &Fixture) -> f32 {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn restore_and_recovery_beside_the_manual_procedures() {
     let manual = {
         let fixture = Fixture::kubeadm(3);

@@ -12,7 +12,7 @@ use crate::support::workload::{Fault, RATE};
 const OVERLOAD: u32 = 400;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn failed_requests_and_waits_by_wiring() {
     let faults = [
         (Fault::None, RATE),

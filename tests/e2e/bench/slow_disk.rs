@@ -10,7 +10,7 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::workload::RATE;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and strace; on request"]
 fn latency_with_a_slow_disk_under_the_leader() {
     let fixture = Fixture::adopted(3);
     let slow = &fixture.bed.options().all()[1];

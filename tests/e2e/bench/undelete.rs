@@ -40,7 +40,7 @@ fn measure(fixture: &Fixture, line: &str, phrase: &str) {
 }
 
 #[test]
-#[ignore = "a benchmark; needs a test bed"]
+#[ignore = "needs a test bed; on request"]
 fn undelete_on_a_large_database() {
     let gigabytes: usize = std::env::var("GB").map_or(2, |it| it.parse().unwrap());
     let fixture = Fixture::pivoted(1);

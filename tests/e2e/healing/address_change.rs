@@ -30,7 +30,7 @@ fn listed(fixture: &Fixture, name: &str) -> Option<(u64, String)> {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_node_with_another_address_keeps_its_member() {
     let fixture = Fixture::pivoted(3);
     let node = fixture.bed.options().node("cp3").unwrap();
@@ -77,7 +77,7 @@ fn a_node_with_another_address_keeps_its_member() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_sole_member_serves_at_another_address_and_then_follows() {
     let mut fixture = Fixture::relayed(2);
     let old = fixture.bed.options().node("cp1").unwrap();
@@ -105,7 +105,7 @@ fn a_sole_member_serves_at_another_address_and_then_follows() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn all_nodes_have_other_addresses_and_nothing_is_lost() {
     let mut fixture = Fixture::pivoted(3);
     let runbook = Runbook::page(&fixture, "addresses-changed.md").section("Several members");

@@ -78,7 +78,7 @@ fn corrupt(fixture: &Fixture, bad: &Node, member: &str, good: &Node) -> i64 {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; one core"]
 fn a_corrupt_member_is_replaced_after_a_compaction_or_a_restart() {
     let fixture = Fixture::pivoted(3);
     let nodes = fixture.bed.options().all();

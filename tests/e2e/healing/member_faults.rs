@@ -55,7 +55,7 @@ impl Member<'_> {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_faulty_member_recovers_or_reports_the_reason() {
     let fixture = Fixture::pivoted(3);
     let nodes = fixture.bed.options().all();

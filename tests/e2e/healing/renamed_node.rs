@@ -13,7 +13,7 @@ const LABEL: &str = "kubectl label node NEW node-role.kubernetes.io/control-plan
 const DELETE: &str = "kubectl delete node OLD --ignore-not-found";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_pivoted_member_is_reported_until_the_name_is_back_or_it_is_replaced() {
     let fixture = Fixture::pivoted(3);
     let runbook = Runbook::page(&fixture, "node-renamed.md");
@@ -49,7 +49,7 @@ fn a_pivoted_member_is_reported_until_the_name_is_back_or_it_is_replaced() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_adopted_member_is_managed_under_the_new_name() {
     let fixture = Fixture::adopted(1);
     let node = fixture.bed.options().node("cp1").unwrap();

@@ -17,7 +17,7 @@ const LASTS: Duration =
     Duration::from_secs(etcd_operator_crash_plan::short::REPLACE_AFTER.as_secs() + 30);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and strace; soak; one core"]
 fn paused_slow_and_cut_off_members_are_not_replaced() {
     let fixture = Fixture::with_short_timers(4);
     fixture.pivot(3);

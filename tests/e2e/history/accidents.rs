@@ -169,7 +169,7 @@ fn apply(fixture: &Fixture, dir: &Path) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn the_undo_that_history_prints_makes_the_cluster_equal_its_past() {
     let mut seed: u64 = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("== TEST_SEED={seed}");
@@ -244,7 +244,7 @@ fn the_undo_that_history_prints_makes_the_cluster_equal_its_past() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_claim_in_use_an_overwritten_object_and_the_controller_itself_come_back() {
     let fixture = adopted();
     a_claim_in_use_keeps_its_volume(&fixture);

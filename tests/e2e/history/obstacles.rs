@@ -11,7 +11,7 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::{Fixture, space, text_of};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn the_advice_for_a_dead_webhook_a_retired_key_and_a_recreated_claim_works() {
     let fixture = adopted();
     a_stateful_set_waits_for_its_claim(&fixture);

@@ -12,7 +12,7 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::objects::{NAMESPACE, object, status};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn the_past_is_read_from_a_bucket_also_without_the_controller() {
     let (fixture, server) = (adopted(), Server::up(HOST_IP));
     let colour = || run(&fixture, "get configmap web -o jsonpath={.data.colour}").trim().to_owned();

@@ -44,7 +44,7 @@ pub(super) fn restore(fixture: &Fixture, backup: &str, to: &str, flags: &[&str])
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove_the_chains() {
     let (fixture, server) = (Fixture::pivoted(1), Server::up(HOST_IP));
     let patch = |name: &str, spec: serde_json::Value| {
@@ -131,7 +131,7 @@ fn a_moment_is_restored_from_a_bucket_and_another_from_the_node_and_drills_prove
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn three_disks_are_lost_and_the_bucket_has_every_write_that_is_ten_seconds_old() {
     let (fixture, server) = (Fixture::pivoted(3), Server::up(HOST_IP));
     until_recorded(&fixture, "default", 2);

@@ -28,7 +28,7 @@ const SECONDS_PER_COMPACTION: u32 = 2;
 const SECONDS_AFTER_THE_DELETION: u32 = 10;
 
 #[test]
-#[ignore = "needs a test bed and a loop device"]
+#[ignore = "needs a test bed and a loop device; on request; one core"]
 fn the_default_backup_stays_within_its_share_and_still_undeletes_and_restores() {
     let minutes: u32 = std::env::var("MINUTES").map_or(30, |it| it.parse().unwrap());
     let fixture = Fixture::kubeadm(1);

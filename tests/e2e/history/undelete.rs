@@ -102,7 +102,7 @@ fn bystanders(fixture: &Fixture) -> String {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; light load"]
 fn a_namespace_is_looked_at_and_brought_back_and_so_are_a_definition_and_a_helm_release() {
     let fixture = encrypted_cluster();
     open_shop(&fixture);

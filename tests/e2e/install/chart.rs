@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::support::user::User;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn the_packaged_chart_installs_and_the_datastore_outlives_its_release() {
     let user = User::with_release_files();
     let helm = format!(

@@ -4,7 +4,7 @@ use crate::support::user::{IMAGE, User};
 use crate::support::{assert_clean, light_load, text_of};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn the_packaged_command_installs_and_pivots() {
     let mut user = User::with_release_files();
     let install = format!(

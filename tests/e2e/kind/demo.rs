@@ -11,7 +11,8 @@ const BELONGINGS: &str = "docker ps --all --format '{{.Names}} {{.State}}'
     find ~/.kube -printf '%p %T@\\n'";
 
 fn demo() -> String {
-    format!("make demo-kind NODE_IMAGE={NODE_IMAGE}")
+    // Without root, this falls back to `make demo-kind`.
+    format!("make demo NODE_IMAGE={NODE_IMAGE}")
 }
 
 /// A host whose user has a kubeconfig, and a container that kind takes for another cluster.
@@ -26,7 +27,7 @@ fn host_in_use() -> Host {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and kind; core soak"]
 fn no_request_fails_in_the_pivot_the_scaling_or_the_loss_of_the_leader() {
     let host = host_in_use();
     assert_ne!(host.run("id -u"), "0");
@@ -42,7 +43,7 @@ fn no_request_fails_in_the_pivot_the_scaling_or_the_loss_of_the_leader() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and kind; soak"]
 fn a_demo_that_cannot_finish_says_why_and_removes_only_its_own_cluster() {
     let host = host_in_use();
     let belongings = host.run(BELONGINGS);
@@ -71,7 +72,7 @@ fn missing_prerequisites_are_named(host: &Host) {
     assert_fails(
         host,
         "mkdir ~/bare
-        ln -s /usr/bin/{bash,dirname,make,sed,uname} ~/bare/
+        ln -s /usr/bin/{bash,dirname,make,mkdir,sed,uname} ~/bare/
         PATH=~/bare PREBUILT= make demo-kind",
         &["Docker is missing", "kind is missing", "Rust is missing", "C library is missing"],
     );

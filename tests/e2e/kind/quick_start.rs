@@ -4,7 +4,7 @@ use super::host::{Host, NODE_IMAGE};
 use crate::support::runbook::Runbook;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and kind; soak"]
 fn etcd_is_adopted_backed_up_and_released() {
     let host = Host::start();
     let page = Runbook::in_checkout(&host.layout.checkout, "quickstart.md");

@@ -11,7 +11,7 @@ use crate::support::on_node::OPERATOR;
 use crate::support::workload::{ADAPTIVE, Fault, RATE, assert_unnoticed};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
     let fixture = Fixture::kubeadm(3);
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
@@ -115,7 +115,7 @@ fn assert_backups_are_encrypted(fixture: &Fixture) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn two_nodes_are_adopted_and_released() {
     let fixture = Fixture::kubeadm(2);
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
@@ -127,7 +127,7 @@ fn two_nodes_are_adopted_and_released() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_local_release_of_the_only_member_fails_no_request_and_can_be_undone() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

@@ -33,7 +33,7 @@ fn etcds(fixture: &Fixture) -> Vec<Vec<i32>> {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn doctor_needs_no_flag_on_stock_kubeadm_and_repairs_a_full_database_and_a_dead_machine() {
     let fixture = Fixture::kubeadm_customized(3);
     let nodes = fixture.bed.options().all();
@@ -77,7 +77,7 @@ fn doctor_needs_no_flag_on_stock_kubeadm_and_repairs_a_full_database_and_a_dead_
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and strace; soak"]
 fn a_slow_disk_loses_the_leadership_and_a_renewed_ca_is_rolled_out() {
     let fixture = Fixture::adopted(3);
     let nodes = fixture.bed.options().all();
@@ -134,7 +134,7 @@ fn a_slow_disk_loses_the_leadership_and_a_renewed_ca_is_rolled_out() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn what_fills_an_adopted_database_is_named_while_nothing_can_be_written() {
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];

@@ -43,7 +43,7 @@ fn until_keeper_names_the_way_out(fixture: &Fixture, node: &Node) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_restore_into_another_directory_stops_the_keepers_etcd_and_ends_with_a_local_release() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];
@@ -66,7 +66,7 @@ fn a_restore_into_another_directory_stops_the_keepers_etcd_and_ends_with_a_local
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_local_release_needs_no_working_keeper() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];
@@ -94,7 +94,7 @@ fn a_local_release_needs_no_working_keeper() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_interrupted_local_release_serves_until_the_data_is_moved_away() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];
@@ -112,7 +112,7 @@ fn an_interrupted_local_release_serves_until_the_data_is_moved_away() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn no_write_goes_to_data_that_was_moved_away_under_the_running_etcd() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];
@@ -130,7 +130,7 @@ fn no_write_goes_to_data_that_was_moved_away_under_the_running_etcd() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_manifest_is_moved_and_edited_and_a_restore_by_hand_ends_with_a_local_release() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

@@ -11,7 +11,7 @@ use crate::support::user::User;
 use crate::support::{Fixture, text_of};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.30; soak"]
 fn kubernetes_1_30_is_adopted_with_the_chart_although_the_agent_is_late() {
     let user = User::on(Fixture::kubeadm_of("1.30", 1));
     let (fixture, node) = (&user.fixture, &user.fixture.bed.options().all()[0]);

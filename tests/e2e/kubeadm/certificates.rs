@@ -9,7 +9,7 @@ const EXPIRY_POD: &str = "etc/kubernetes/manifests/expiry-etcd-kube-etcd.yaml";
 const EXPIRY_REPORT: &str = "var/lib/etcd-operator/kube-system/kube-etcd/agent/expiry.json";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_external_ca_with_ecdsa_keys_in_another_directory_needs_a_client_certificate() {
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];
@@ -39,7 +39,7 @@ fn an_external_ca_with_ecdsa_keys_in_another_directory_needs_a_client_certificat
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_expiring_kubeconfig_is_reported_until_the_advice_is_followed() {
     let fixture = Fixture::kubeadm_customized(1);
     let nodes = fixture.bed.options().all();

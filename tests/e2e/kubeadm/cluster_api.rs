@@ -36,7 +36,7 @@ fn forward(fixture: &Fixture, node: &Node, port: u16) -> (KillOnDrop, String) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn each_pod_speaks_for_its_own_member_and_a_removed_member_stays_away() {
     let fixture = Fixture::adopted(3);
     let nodes = fixture.bed.options().all();
@@ -69,7 +69,7 @@ fn each_pod_speaks_for_its_own_member_and_a_removed_member_stays_away() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_control_plane_of_one_rolls_to_another_machine() {
     let fixture = Fixture::kubeadm(2);
     let nodes = fixture.bed.options().all();

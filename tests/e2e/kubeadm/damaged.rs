@@ -57,7 +57,7 @@ fn kept(fixture: &Fixture, node: &Node) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn doctor_brings_back_stock_kubeadm_also_when_it_is_interrupted() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];
@@ -108,7 +108,7 @@ fn destroy(db: &Path, text: &[u8]) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn under_the_operator_etcd_is_not_started_and_the_printed_command_recovers() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

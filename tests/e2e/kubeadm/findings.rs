@@ -19,7 +19,7 @@ fn assert_finds(fixture: &Fixture, findings: &[&str]) -> String {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_touched() {
     let fixture = Fixture::kubeadm_customized(1);
     let node = &fixture.bed.options().all()[0];
@@ -58,7 +58,7 @@ fn a_full_database_a_copy_and_what_a_rehearsal_shows_are_found_before_etcd_is_to
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_dead_machine_is_named_with_the_steps() {
     let fixture = Fixture::kubeadm(3);
     fixture.bed.power_cut(&fixture.bed.options().all()[2..]).unwrap();

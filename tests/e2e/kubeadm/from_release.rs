@@ -18,7 +18,7 @@ const LIMIT: Duration = Duration::from_secs(900);
 const CRDS: usize = 1200;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.2.0; soak"]
 fn the_release_ignores_the_files_of_format_3() {
     let root = concat!(env!("CARGO_MANIFEST_DIR"), "/../..");
     for (fixture, backups) in [("continuous", 1), ("encrypted", 0)] {
@@ -33,7 +33,7 @@ fn the_release_ignores_the_files_of_format_3() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.2.0; soak"]
 fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
     let fixture = Fixture::kubeadm(3);
     let manifests = fixture.manifests();
@@ -47,7 +47,7 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.3.0; soak"]
 fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
     let fixture = Fixture::kubeadm(1);
     upgrade_and_undelete(&fixture, "50cd836");
@@ -60,7 +60,7 @@ fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.4.0; soak"]
 fn an_upgrade_from_0_4_0_keeps_the_history() {
     upgrade_and_undelete(&Fixture::kubeadm(1), "6742636");
 }
@@ -83,7 +83,7 @@ fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
 /// An upgrade replaces only a relay's worker, so this one keeps the release's supervisor, and the
 /// limits that it was started with.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.2.0; soak"]
 fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     let fixture = Fixture::kubeadm(1);
     adopt_with_the_release(&fixture, "4129e36");

@@ -11,7 +11,7 @@ use crate::support::kubeadm::LIMIT;
 use crate::support::objects::kubectl;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_node_that_is_reset_gets_no_member_and_is_adopted_after_it_has_joined_again() {
     let fixture = Fixture::adopted(3);
     let node = &fixture.bed.options().all()[2];
@@ -39,7 +39,7 @@ fn a_node_that_is_reset_gets_no_member_and_is_adopted_after_it_has_joined_again(
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_new_cluster_at_the_same_address_uses_nothing_of_the_old_one() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

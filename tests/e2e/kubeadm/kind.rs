@@ -10,7 +10,7 @@ use crate::support::on_node::doctor;
 use crate::support::runbook::Runbook;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_node_comes_back_with_another_address() {
     let mut fixture = Fixture::adopted(1);
     let old = fixture.bed.options().node("cp1").unwrap();
@@ -41,7 +41,7 @@ fn a_node_comes_back_with_another_address() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_runbook_moves_the_only_member_to_its_nodes_new_address() {
     let mut fixture = Fixture::adopted(1);
     let old = fixture.bed.options().node("cp1").unwrap();

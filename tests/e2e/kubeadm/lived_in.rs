@@ -102,7 +102,7 @@ fn check_on_noexec(fixture: &Fixture, node: &Node) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_restored_hardened_and_edited_node_is_adopted_and_released() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

@@ -17,7 +17,7 @@ const AGENT: &str = "-n kube-system daemonset/etcd-operator-agent";
 const RESTARTED_BY_KUBESPRAY: &str = "kube-(scheduler|controller-manager|apiserver)|etcd";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_missing_image_and_a_denied_signal_are_found_before_etcd_is_touched() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];
@@ -28,7 +28,7 @@ fn a_missing_image_and_a_denied_signal_are_found_before_etcd_is_touched() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn one_node_outlives_kubesprays_renewal_and_the_loss_of_all_cluster_role_bindings() {
     let fixture = Fixture::adopted(1);
     let node = &fixture.bed.options().all()[0];

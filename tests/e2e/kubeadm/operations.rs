@@ -36,7 +36,7 @@ fn restore(fixture: &Fixture, members: usize) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_member_whose_data_is_lost_is_replaced_and_a_backup_is_restored() {
     let fixture = Fixture::adopted(3);
     // Its copy of the default backup outlives its data.
@@ -62,7 +62,7 @@ fn a_member_whose_data_is_lost_is_replaced_and_a_backup_is_restored() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5, Kubernetes 1.33 and Kubernetes 1.34; soak; one core"]
 fn the_image_of_1_33_has_no_etcdutl_and_drills_restores_and_recovers() {
     let fixture = Fixture::kubeadm_of("1.33", 1);
     let node = &fixture.bed.options().all()[0];
@@ -95,7 +95,7 @@ fn the_image_of_1_33_has_no_etcdutl_and_drills_restores_and_recovers() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn databases_are_defragmented_and_a_full_one_takes_writes_again() {
     let fixture = Fixture::kubeadm_customized(3);
     fixture.adopt(&[]);

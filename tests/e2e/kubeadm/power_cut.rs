@@ -84,25 +84,25 @@ fn adopt_and_release_with(nodes: u8, fault: fn(&Fixture)) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn one_node_comes_back_at_each_step() {
     adopt_and_release_with(1, cut_power);
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn three_nodes_come_back_at_each_step() {
     adopt_and_release_with(3, cut_power);
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_agent_dies_at_each_step() {
     adopt_and_release_with(1, kill_agents);
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn kubeadms_pod_serves_again_if_the_keepers_etcd_fails_and_there_is_no_agent() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

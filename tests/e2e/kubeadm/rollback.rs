@@ -47,7 +47,7 @@ fn assert_rolled_back(fixture: &Fixture, victim: &Node, adopt: &Output) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn one_node_gives_its_member_back_without_an_api_and_waits_for_the_administrator() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];
@@ -81,7 +81,7 @@ fn one_node_gives_its_member_back_without_an_api_and_waits_for_the_administrator
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn of_three_nodes_none_follows_and_the_other_api_servers_fail_no_request() {
     let fixture = Fixture::kubeadm(3);
     let (nodes, leader) = (fixture.bed.options().all(), fixture.leader());

@@ -11,7 +11,7 @@ use crate::support::on_node::OPERATOR;
 use crate::support::runbook::Runbook;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_lost_quorum_and_lost_manifests_are_recovered_as_the_runbooks_say() {
     let fixture = Fixture::adopted(3);
     let node = &fixture.bed.options().all()[0];

@@ -17,7 +17,7 @@ const MOUNT_READ_ONLY: &str = "\n[ -d /run/etcd-operator ] || \
     { mkdir /run/etcd-operator && mount -t tmpfs -o ro denied /run/etcd-operator; }\n";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.4.0; soak"]
 fn a_member_that_0_4_0_adopted_starts_cold_and_is_released_and_adopted_again() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

@@ -71,13 +71,13 @@ fn upgrade(count: u8) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5, Kubernetes 1.33 and Kubernetes 1.34; soak"]
 fn three_nodes_go_from_1_33_to_1_34() {
     upgrade(3);
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5, Kubernetes 1.33 and Kubernetes 1.34; core soak"]
 fn one_node_goes_from_1_33_to_1_34() {
     upgrade(1);
 }

@@ -42,7 +42,7 @@ fn until_guarded(fixture: &Fixture, nodes: &[&str]) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; light load"]
 fn a_drain_that_would_break_quorum_is_blocked() {
     let fixture = Fixture::pivoted(3);
     until_guarded(&fixture, &["cp1", "cp2", "cp3"]);

@@ -10,7 +10,7 @@ use crate::support::{Fixture, assert_clean};
 const IDLE_TIME: Duration = Duration::from_secs(300);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn an_idle_operator_writes_only_a_heartbeat() {
     let fixture = Fixture::pivoted(3);
     fixture.until("the default backup has two copies", Duration::from_secs(120), || {

@@ -32,7 +32,7 @@ fn with_small_quota() -> Fixture {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn databases_shrink_under_load_and_a_full_one_takes_writes_again_by_itself() {
     let fixture = with_small_quota();
     // This compaction can stall all members for seconds, which is not the operator's doing.
@@ -93,7 +93,7 @@ fn check_disk_usage(fixture: &Fixture, node: &Node) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_full_database_takes_writes_again_by_hand_where_no_operator_runs() {
     let fixture = with_small_quota();
     fixture.scale_controllers(0);

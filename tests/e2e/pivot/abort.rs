@@ -22,7 +22,7 @@ fn phase(fixture: &Fixture) -> String {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_pivot_is_aborted_at_each_phase_then_held_and_completed() {
     let fixture = Fixture::with_crashing_operator();
     let verdict = fixture.under_witness(Some(3), light_load, || {

@@ -21,7 +21,7 @@ fn remove_pod_network(fixture: &Fixture, node: &Node) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_pivot_needs_no_network_addon_and_outlives_its_kubelets() {
     let fixture = Fixture::with_boot_on("cp3");
     let nodes = fixture.bed.options().all();

@@ -110,7 +110,7 @@ fn run_file(command: &Value) -> String {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_plain_boot_and_one_member_beside_it() {
     let boot = PlainBoot::new();
     assert_clean(&boot.fixture.under_witness(Some(1), light_load, || boot.pivot(1)));
@@ -121,7 +121,7 @@ fn a_plain_boot_and_one_member_beside_it() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn the_pivot_command_dies_right_after_it_signalled_boot() {
     let boot = PlainBoot::new();
     let fixture = &boot.fixture;

@@ -30,7 +30,7 @@ fn options(nodes: u8) -> Options {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and bootkube's step; core soak"]
 fn the_whole_step_fails_no_request_and_gives_a_cluster_that_scales() {
     // The first member is placed on cp1, so both Services lead from one node to another.
     let mut user = User::on(Fixture::up(&Options { boot_node: "cp2".into(), ..options(3) }));
@@ -55,7 +55,7 @@ fn the_whole_step_fails_no_request_and_gives_a_cluster_that_scales() {
 
 /// After a power cut no Service works until the API is back, which needs both voters.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and bootkube's step; soak"]
 fn a_cold_start_needs_no_service_even_with_two_voters() {
     let fixture = Fixture::new(&Options { operator: Operator::Crashing, ..options(1) });
     let boot = fixture.bed.options().boot().unwrap();

@@ -61,7 +61,7 @@ fn hold(role: Role, when: When, call: &str) -> Entry {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; one core"]
 fn all_nodes_lose_power_with_two_voters_and_before_boot_etcd_is_removed() {
     // The simulation cuts the power at every call. At these two, a cold start has most to decide.
     let points = [
@@ -95,7 +95,7 @@ fn all_nodes_lose_power_with_two_voters_and_before_boot_etcd_is_removed() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn the_api_server_stops_at_each_phase() {
     let fixture = Fixture::with_crashing_operator();
     let node = fixture.bed.options().boot().unwrap();
@@ -128,7 +128,7 @@ fn the_api_server_stops_at_each_phase() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn boot_dies_around_each_join() {
     let fixture = Fixture::with_crashing_operator();
     let node = fixture.bed.options().boot().unwrap();
@@ -159,7 +159,7 @@ fn boot_dies_around_each_join() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_controller_that_was_paused_for_longer_than_its_lease_does_no_harm() {
     let fixture = Fixture::with_crashing_operator();
     let before = |call| (Role::Controller, When::Before, call);

@@ -11,7 +11,7 @@ use serde_json::Value;
 const LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_held_pivot_is_aborted_repeated_and_completed_when_boot_etcd_has_no_clients() {
     let fixture = Fixture::direct(3);
     pivot_until_held(&fixture);

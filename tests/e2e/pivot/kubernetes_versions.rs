@@ -43,7 +43,7 @@ fn assert_pivots(fixture: &Fixture, etcd: &str, pivot: impl FnOnce()) {
 
 /// The agents can report only if their tokens name their nodes.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.30; soak"]
 fn kubernetes_1_30_pivots_through_a_relay() {
     let fixture = on("1.30", ApiServerEtcd::Relay);
     assert_pivots(&fixture, "3.5.", || fixture.pivot(3));
@@ -51,14 +51,14 @@ fn kubernetes_1_30_pivots_through_a_relay() {
 
 /// The bed leaves the gate APIServerTracing on where there is a relay.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.33; soak"]
 fn kubernetes_1_33_with_tracing_pivots_through_a_relay() {
     let fixture = on("1.33", ApiServerEtcd::Relay);
     assert_pivots(&fixture, "3.5.", || fixture.pivot(3));
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.33; soak"]
 fn kubernetes_1_33_without_a_relay_pivots_once_tracing_is_off() {
     let fixture = on("1.33", ApiServerEtcd::All);
     let node = fixture.bed.options().boot().unwrap();
@@ -101,7 +101,7 @@ fn until_tracing_is(fixture: &Fixture, value: u8) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and Kubernetes 1.37; soak"]
 fn kubernetes_1_37_pivots_with_etcd_3_6() {
     for wiring in [ApiServerEtcd::All, ApiServerEtcd::Relay] {
         let fixture = on("1.37", wiring);

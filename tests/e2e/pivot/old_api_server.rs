@@ -10,7 +10,7 @@ use serde_json::Value;
 const OLD: Duration = Duration::from_secs(360);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn an_old_api_server_and_a_gigabyte_lose_no_write() {
     let fixture = Fixture::direct(3);
     let started = Instant::now();

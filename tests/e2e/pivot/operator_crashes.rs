@@ -46,7 +46,7 @@ fn with_crashes(
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn in_a_pivot_in_scaling_and_in_a_replacement() {
     let fixture = Fixture::with_crashing_operator();
     let planned =

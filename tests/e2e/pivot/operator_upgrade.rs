@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const LIMIT: Duration = Duration::from_secs(300);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn the_controllers_are_upgraded_in_the_middle_of_a_pivot() {
     let api_server_etcd = ApiServerEtcd::Relay;
     let fixture =

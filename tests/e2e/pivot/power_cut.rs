@@ -9,7 +9,7 @@ use etcd_operator_crash_plan::When;
 
 /// Boot etcd is one of two voters, so there is no quorum without it.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn boot_etcd_comes_back_while_the_only_member_needs_it() {
     let fixture = Fixture::with_crashing_operator();
     let (nodes, boot) = (fixture.bed.options().all(), fixture.bed.options().boot().unwrap());

@@ -28,7 +28,7 @@ fn with(mut spec: Value, pointer: &str, value: Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and an old etcd; soak; one core"]
 fn what_cannot_be_done_is_refused_with_a_reason_and_boot_is_untouched() {
     let fixture = Fixture::relayed(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
@@ -131,7 +131,7 @@ fn check_pivot_command(fixture: &Fixture) {
 /// A malicious EtcdCluster is rejected with a message that names the field, and nothing of it
 /// reaches a node.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_enemys_cluster_reaches_no_node() {
     let fixture = Fixture::relayed(3);
     let good = fixture.etcd_cluster(3)["spec"].take();
@@ -370,7 +370,7 @@ fn an_old_boot(fixture: &Fixture, good: &Value) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn an_api_server_that_lists_only_boot_holds_the_pivot() {
     let fixture = Fixture::with_api_server_on_boot_only();
     let output = fixture.pivot_command(3).args(["--timeout", "400"]).output().unwrap();

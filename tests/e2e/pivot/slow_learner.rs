@@ -8,7 +8,7 @@ use etcd_operator_bed::faults::{self, Direction};
 use etcd_operator_crash_plan::When;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; light load"]
 fn a_starved_learner_is_evicted_and_another_node_takes_its_place() {
     let fixture = Fixture::with_short_timers(4);
     let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();

@@ -7,7 +7,7 @@ use crate::support::{assert_unharmed, pivot_that_loses_nothing};
 use etcd_operator_bed::faults::{self, Process};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn without_relays_a_pivot_and_scaling_in_lose_no_write_and_a_power_cut_is_survived() {
     let fixture = pivot_that_loses_nothing();
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);

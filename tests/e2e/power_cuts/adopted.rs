@@ -8,7 +8,7 @@ use crate::support::Fixture;
 const CUTS: u64 = 3;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and a loop device; core soak"]
 fn in_a_restore_and_a_release_of_three_nodes() {
     let fixture = Fixture::kubeadm(3);
     let (nodes, manifests) = (fixture.bed.options().all(), fixture.manifests());

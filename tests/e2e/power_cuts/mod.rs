@@ -18,7 +18,7 @@ use crate::support::Fixture;
 use crate::support::objects::{NAMESPACE, object};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and a loop device; on request; one core"]
 fn in_an_adoption_a_backup_a_restore_and_a_release() {
     rounds(cuts().div_ceil(2), Fixture::kubeadm, |round, fixture| {
         let (nodes, manifests) = (fixture.bed.options().all(), fixture.manifests());
@@ -34,7 +34,7 @@ fn in_an_adoption_a_backup_a_restore_and_a_release() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and a loop device; on request; one core"]
 fn in_a_pivot_a_backup_and_a_restore() {
     rounds(cuts() / 2, Fixture::relayed, |round, fixture| {
         let size = fixture.bed.options().nodes;

@@ -17,7 +17,7 @@ const LOST_FILES: [&str; 5] =
     ["pki/ca.crt", "pki/etcd/ca.crt", "pki/sa.key", "pki/sa.pub", "audit.yaml"];
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn all_machines_are_lost_and_the_pivot_is_repeated_from_a_backup() {
     let fixture = Fixture::relayed(3);
     fixture.succeed(fixture.pivot_command(3).args(BACKUP_KEYS));

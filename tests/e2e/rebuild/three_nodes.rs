@@ -31,7 +31,7 @@ struct Written {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn three_disks_are_destroyed_and_one_command_brings_the_cluster_back_around_its_worker() {
     let mut fixture = Fixture::kubeadm_with(&Options { has_worker: true, ..encrypted_cluster(3) });
     let mut checks = Checks::default();

@@ -14,7 +14,7 @@ use crate::support::kubeadm::ADOPT;
 use crate::support::{Fixture, space};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_second_rebuild_returns_the_newer_writes_although_it_is_interrupted() {
     let mut fixture = Fixture::kubeadm_with(&encrypted_cluster(1));
     let mut checks = Checks::default();

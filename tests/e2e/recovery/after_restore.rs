@@ -26,7 +26,7 @@ const WRITES: usize = 20;
 const PAGE: usize = 4096;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn recover_loses_no_write_after_a_restore_two_lost_nodes_and_a_damaged_database() {
     let fixture = Fixture::relayed(3);
     let nodes = fixture.bed.options().all();

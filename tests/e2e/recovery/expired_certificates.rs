@@ -78,7 +78,7 @@ fn renew_on_each_node(fixture: &Fixture, runbook: &Runbook, all: &[Node]) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn expired_certificates_are_renewed_on_the_nodes() {
     let fixture = Fixture::pivoted(3);
     let all = fixture.bed.options().all();

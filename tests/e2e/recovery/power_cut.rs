@@ -77,7 +77,7 @@ fn await_consistent_data(fixture: &Fixture, round: u32, before: u64) -> bool {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_restore_survives_a_power_cut_of_all_nodes_at_any_moment() {
     let fixture = Fixture::pivoted(3);
     for round in 0..ROUNDS {
@@ -128,7 +128,7 @@ fn has_finished(fixture: &Fixture, node: &Node) -> bool {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_recovery_survives_a_power_cut_of_its_node_at_any_moment() {
     let fixture = Fixture::pivoted(3);
     let all = fixture.bed.options().all();

@@ -73,7 +73,7 @@ fn until_healed(fixture: &Fixture, since: Instant) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; one core"]
 fn losing_two_of_three_disks_loses_no_acknowledged_write() {
     let fixture = Fixture::pivoted(3);
     let before = status(&fixture);
@@ -211,7 +211,7 @@ fn retire_with_interruption(runbook: &Runbook, kept: &Node) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
     let (fixture, copy) = with_backup(LIMIT);
     let all = fixture.bed.options().all();

@@ -4,7 +4,7 @@ use crate::support::Fixture;
 use crate::support::workload::{Fault, RATE};
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn no_request_fails_when_a_machine_dies_or_the_leader_freezes_or_moves() {
     let fixture = Fixture::handed_over();
     // `RUNS=10` repeats the faults of the leader.

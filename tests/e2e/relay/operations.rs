@@ -20,7 +20,7 @@ fn relays(fixture: &Fixture) -> Vec<Value> {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut() {
     let fixture = Fixture::relayed(3);
     assert_clean(&fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3)));
@@ -45,7 +45,7 @@ fn a_relayed_pivot_fails_no_write_and_every_node_has_a_relay_after_a_power_cut()
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
     let fixture = Fixture::handed_over();
     let nodes = fixture.bed.options().all();
@@ -93,7 +93,7 @@ fn no_request_fails_in_a_rollout_and_an_upgrade_of_the_relays() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn no_request_fails_while_a_gigabyte_is_defragmented() {
     let fixture = Fixture::handed_over();
     seed_data::fill(

@@ -9,7 +9,7 @@ use crate::support::objects::{NAMESPACE, kubectl};
 const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn a_forced_pod_change_at_size_1_that_fails_to_start_is_rolled_back() {
     let fixture = Fixture::with_short_timers(1);
     fixture.pivot(1);

@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(600);
 
 /// The members of a new pivot have labels that those of 0.4.0 lack.
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.4.0; soak"]
 fn the_upgrade_restarts_no_member_and_a_restore_does_not_undo_it() {
     let options = Options { nodes: 1, api_server_etcd: ApiServerEtcd::All, ..Options::default() };
     let fixture = Fixture::up(&options);

@@ -17,7 +17,7 @@ use crate::support::{Fixture, assert_unharmed, light_load, text_of, usage};
 const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and release 0.1.0; soak"]
 fn an_upgrade_restarts_no_etcd_and_the_old_backup_restores() {
     let fixture = Fixture::released();
     fixture.pivot(3);

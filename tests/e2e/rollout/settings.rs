@@ -33,7 +33,7 @@ fn patch(fixture: &Fixture, spec: &str) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak"]
 fn other_settings_roll_out_one_member_at_a_time() {
     let fixture = Fixture::pivoted(3);
     let (before, leader) = (etcds(&fixture), fixture.leader());

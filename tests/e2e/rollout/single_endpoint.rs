@@ -11,7 +11,7 @@ use etcd_operator_bed::faults::{self, Process};
 const LIMIT: Duration = Duration::from_secs(600);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_only_member_that_an_api_server_lists_is_not_restarted() {
     let fixture = Fixture::pivoted(3);
     let node = fixture.bed.options().node("cp2").unwrap();

@@ -48,7 +48,7 @@ fn until_blocked(fixture: &Fixture, reason: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed and etcd 3.7; soak"]
 fn another_version_rolls_out_one_member_at_a_time_and_a_bad_pod_is_rolled_back() {
     let fixture = Fixture::with_short_timers(3);
     fixture.pivot(3);

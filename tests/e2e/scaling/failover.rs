@@ -9,7 +9,7 @@ use etcd_operator_bed::faults::{self, Process, Signal};
 const LIMIT: Duration = Duration::from_secs(180);
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn a_cluster_of_one_scales_up_and_survives_a_controller_failover() {
     let fixture = Fixture::with_boot_on("cp3");
     let kubectl = |args: &[&str]| fixture.bed.kubectl(args).unwrap();

@@ -39,7 +39,7 @@ fn zone(node: &str) -> &str {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn no_request_fails_in_a_pivot_to_one_a_restart_of_that_member_and_scaling_to_five_and_back() {
     let fixture = Fixture::relayed(5);
     assert_unnoticed("pivot", &fixture.under_workload(None, RATE, || fixture.pivot(1)));
@@ -124,7 +124,7 @@ fn assert_removed_members_are_archived(fixture: &Fixture) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; light load"]
 fn lost_members_are_replaced() {
     let fixture = Fixture::relayed(4);
     fixture.pivot(3);

@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(300);
 const DIR: &str = "var/lib/etcd-operator/kube-system/small";
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak"]
 fn the_status_names_the_memory_limit_and_a_power_cut_is_not_counted() {
     let fixture = Fixture::pivoted(1);
     let node = &fixture.bed.options().all()[0];

@@ -118,7 +118,7 @@ fn wipe(fixture: &Fixture, node: &Node, member: &str) {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; core soak; light load"]
 fn standalone_clusters_run_beside_the_datastore_and_are_archived_on_deletion() {
     let fixture = Fixture::pivoted(3);
     let verdict = fixture.under_witness(Some(3), light_load, || run_lifecycle(&fixture));

@@ -14,7 +14,7 @@ const LIMIT: Duration = Duration::from_secs(240);
 const CLUSTERS: u32 = 30;
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; soak; one core"]
 fn clusters_that_do_not_fit_do_not_displace_the_datastore() {
     let fixture = Fixture::pivoted(1);
     enable_standalone(&fixture);

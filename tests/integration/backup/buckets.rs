@@ -23,17 +23,17 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::wait::PATIENCE;
 
-/// Defines each of these tests once for each kind of store.
+/// Defines each of these tests once for each kind of store. The attribute is that of the test on S3.
 macro_rules! with_each_store {
-    ($($test:ident),+ $(,)?) => {
-        with_each_store!(@ s3, S3, $($test),+);
-        with_each_store!(@ azure, Azure, $($test),+);
-        with_each_store!(@ google, Google, $($test),+);
+    ($(#[$needs:meta] $test:ident),+ $(,)?) => {
+        with_each_store!(@ s3, S3, $(#[$needs] $test),+);
+        with_each_store!(@ azure, Azure, $(#[ignore = "needs npm; soak"] $test),+);
+        with_each_store!(@ google, Google, $(#[ignore = "needs an object store; soak"] $test),+);
     };
-    (@ $store:ident, $protocol:ident, $($test:ident),+) => {
+    (@ $store:ident, $protocol:ident, $(#[$needs:meta] $test:ident),+) => {
         mod $store {
             $(#[tokio::test(flavor = "multi_thread")]
-            #[ignore = "needs an object store"]
+            #[$needs]
             async fn $test() {
                 super::$test(super::Protocol::$protocol).await;
             })+
@@ -42,13 +42,21 @@ macro_rules! with_each_store {
 }
 
 with_each_store!(
+    #[ignore = "needs an object store"]
     backups_are_taken_listed_verified_and_pruned,
+    #[ignore = "needs an object store"]
     store_failures_are_classified,
+    #[ignore = "needs an object store"]
     a_history_is_recorded_across_an_outage_of_the_store,
+    #[ignore = "needs an object store"]
     a_store_crash_leaves_no_backup_and_the_next_run_succeeds,
+    #[ignore = "needs an object store; soak"]
     a_slow_link_applies_backpressure_to_the_stream,
+    #[ignore = "needs an object store; soak"]
     more_than_a_thousand_objects_are_listed,
+    #[ignore = "needs an object store"]
     a_signed_url_grants_temporary_access_to_one_backup,
+    #[ignore = "needs an object store"]
     a_prefix_may_have_any_printable_character,
 );
 

@@ -101,7 +101,7 @@ fn a_certificate_for_servers_only_and_automatic_tls_are_no_findings() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and Debian's etcd; soak"]
 fn the_etcd_of_debian_has_known_bugs() {
     let mut cluster = Cluster::new(1, "http", &[]);
     cluster.members[0].program = other_etcd("etcd-debian");

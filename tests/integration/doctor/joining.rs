@@ -17,7 +17,7 @@ fn until_listening(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "needs etcd, iptables and root"]
+#[ignore = "needs etcd, iptables and root; soak"]
 fn a_firewall_is_named_also_from_outside_of_the_members_network() {
     let (network, mut cluster) = (Network::new(), Cluster::new(2, "http", &[]));
     let blocked = cluster.members[1].peer.clone();
@@ -48,7 +48,7 @@ fn a_firewall_is_named_also_from_outside_of_the_members_network() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn the_certificate_of_another_machine_is_named_on_both() {
     let mut cluster = Cluster::new(2, "https", &[]);
     let pki = cluster.members[1].root.join("pki");
@@ -65,7 +65,7 @@ fn the_certificate_of_another_machine_is_named_on_both() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn another_cluster_id_is_a_split() {
     let mut cluster = Cluster::new(2, "http", &[]);
     cluster.members[1].flags.push("--initial-cluster-token=another".into());
@@ -78,7 +78,7 @@ fn another_cluster_id_is_a_split() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn a_third_member_that_has_started_as_a_new_cluster_is_one_finding_and_its_cure_runs() {
     let mut cluster = Cluster::new(3, "http", &[]);
     let [first, second, third] = &mut cluster.members[..] else { unreachable!() };
@@ -110,7 +110,7 @@ fn a_third_member_that_has_started_as_a_new_cluster_is_one_finding_and_its_cure_
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn a_second_voter_at_a_wrong_address_is_undone() {
     let mut cluster = Cluster::start(1, &[]);
     let (member, wrong) = (&mut cluster.members[0], format!("http://127.0.0.1:{}", port()));
@@ -134,7 +134,7 @@ fn a_second_voter_at_a_wrong_address_is_undone() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and Debian's etcd; soak"]
 fn the_etcd_of_debian_lists_its_members_without_a_quorum() {
     let mut cluster = Cluster::new(3, "http", &[]);
     cluster.members.iter_mut().for_each(|it| it.program = other_etcd("etcd-debian"));
@@ -148,7 +148,7 @@ fn the_etcd_of_debian_lists_its_members_without_a_quorum() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn members_that_have_swapped_addresses_are_told_to_take_the_old_ones() {
     let mut cluster = Cluster::new(2, "http", &[]);
     let first = cluster.members[0].peer.clone();

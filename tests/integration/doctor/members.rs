@@ -9,7 +9,7 @@ use super::harness::{Cluster, Network, doctor};
 use crate::keeper::common::{port, wait_for};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn only_a_member_that_is_dead_and_declared_so_is_removed_and_never_without_a_quorum() {
     let mut cluster = Cluster::start(3, &[]);
     let count = |cluster: &Cluster| {
@@ -47,7 +47,7 @@ fn only_a_member_that_is_dead_and_declared_so_is_removed_and_never_without_a_quo
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_member_that_only_this_machine_cannot_reach_is_not_dead() {
     let mut cluster = Cluster::new(3, "http", &[]);
     cluster.members[2].flags.push(format!("--advertise-client-urls=http://127.0.0.1:{}", port()));
@@ -59,7 +59,7 @@ fn a_member_that_only_this_machine_cannot_reach_is_not_dead() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_wrong_peer_url_is_corrected_on_the_members_own_machine() {
     let cluster = Cluster::start(3, &[]);
     let (wrong, other) = (cluster.follower(), cluster.leader());
@@ -76,7 +76,7 @@ fn a_wrong_peer_url_is_corrected_on_the_members_own_machine() {
 }
 
 #[test]
-#[ignore = "needs etcd, strace and root"]
+#[ignore = "needs etcd, strace and root; soak; alone"]
 fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
     let cluster = Cluster::start(3, &[]);
     let (slow, other) = (cluster.leader(), cluster.follower());
@@ -103,7 +103,7 @@ fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
 }
 
 #[test]
-#[ignore = "needs etcd, strace and root"]
+#[ignore = "needs etcd, strace and root; soak; heavy"]
 fn stalls_are_found_in_metrics_that_have_a_port_of_their_own() {
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", port());
     let http = format!("--listen-client-http-urls=http://127.0.0.1:{}", port());
@@ -119,7 +119,7 @@ fn stalls_are_found_in_metrics_that_have_a_port_of_their_own() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn frequent_elections_and_the_alarm_corrupt_are_found() {
     let cluster = Cluster::start(2, &[]);
     for _ in 0..6 {
@@ -141,7 +141,7 @@ fn frequent_elections_and_the_alarm_corrupt_are_found() {
 
 /// A process cannot be given a clock of its own, so a proxy changes the date in its responses.
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_distant_member_and_its_wrong_clock_are_found() {
     let mut cluster = Cluster::new(2, "http", &[]);
     let listener = TcpListener::bind(("127.0.0.1", port())).unwrap();
@@ -180,7 +180,7 @@ fn a_distant_member_and_its_wrong_clock_are_found() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; soak; heavy"]
 fn an_advertised_client_url_needs_a_listener_and_a_certificate() {
     let network = Network::new();
     let mut cluster = Cluster::new(1, "https", &[]);

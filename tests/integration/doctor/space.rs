@@ -14,7 +14,7 @@ fn reports(count: usize) -> impl Iterator<Item = String> {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn one_command_makes_a_full_cluster_writable_and_loses_no_key() {
     let cluster = Cluster::start(3, &[QUOTA]);
     let member = &cluster.members[0];
@@ -33,7 +33,7 @@ fn one_command_makes_a_full_cluster_writable_and_loses_no_key() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn live_data_that_fills_the_quota_is_named_and_left_alone() {
     let cluster = Cluster::start(1, &[QUOTA]);
     let member = &cluster.members[0];
@@ -51,7 +51,7 @@ fn live_data_that_fills_the_quota_is_named_and_left_alone() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn unused_pages_are_freed_with_the_leader_last() {
     let cluster = Cluster::start(2, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
@@ -73,7 +73,7 @@ fn unused_pages_are_freed_with_the_leader_last() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn old_revisions_near_the_quota_are_compacted_also_from_another_machine() {
     let cluster = Cluster::start(1, &[QUOTA]);
     let member = &cluster.members[0];
@@ -89,7 +89,7 @@ fn old_revisions_near_the_quota_are_compacted_also_from_another_machine() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn after_the_quota_was_raised_the_alarm_is_only_disarmed() {
     let mut cluster = Cluster::start(1, &["--quota-backend-bytes=4000000"]);
     let member = &mut cluster.members[0];
@@ -104,7 +104,7 @@ fn after_the_quota_was_raised_the_alarm_is_only_disarmed() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn the_alarm_of_a_stopped_etcd_is_read_from_its_database() {
     let mut cluster = Cluster::start(1, &["--quota-backend-bytes=4000000"]);
     let member = &mut cluster.members[0];
@@ -118,7 +118,7 @@ fn the_alarm_of_a_stopped_etcd_is_read_from_its_database() {
 }
 
 #[test]
-#[ignore = "needs etcd, strace and root"]
+#[ignore = "needs etcd, strace and root; soak; heavy"]
 fn the_revision_for_a_compaction_includes_a_delete_that_a_follower_has_not_applied() {
     let cluster = Cluster::start(3, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());

@@ -135,13 +135,13 @@ fn agrees_with(version: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak"]
 fn etcd_3_5_is_read_and_diagnosed() {
     agrees_with("etcd-3.5");
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak"]
 fn etcd_3_7_is_read_and_diagnosed() {
     agrees_with("etcd-3.7");
 }

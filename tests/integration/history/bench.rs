@@ -82,7 +82,7 @@ fn median(mut all: Vec<f64>) -> f64 {
 }
 
 #[test]
-#[ignore = "needs etcd; a benchmark"]
+#[ignore = "needs etcd; on request"]
 fn the_cost_of_recording() {
     let (mut p99, mut rate, mut peak) = ([vec![], vec![]], [vec![], vec![]], 0);
     for round in 0..6 {
@@ -121,7 +121,7 @@ fn restore(what: &str, source: &Path) -> f64 {
 }
 
 #[test]
-#[ignore = "needs etcd; a benchmark"]
+#[ignore = "needs etcd; on request"]
 fn a_restore_with_a_million_changes() {
     let megabytes = 1000 * std::env::var("GB").map_or(4, |it| it.parse::<usize>().unwrap());
     let cluster = Cluster::start(1, &["--quota-backend-bytes=8589934592", "--snapshot-count=1000"]);

@@ -146,7 +146,7 @@ fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn old_segments_are_merged_and_the_window_moves_on() {
     static HOURS: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {

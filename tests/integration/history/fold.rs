@@ -60,7 +60,7 @@ fn random_histories_are_folded(program: PathBuf) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak"]
 fn etcd_3_5_serves_each_moment() {
     random_histories_are_folded(other_etcd("etcd-3.5"));
 }
@@ -72,7 +72,7 @@ fn etcd_3_6_serves_each_moment() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak"]
 fn etcd_3_7_serves_each_moment() {
     random_histories_are_folded(other_etcd("etcd-3.7"));
 }

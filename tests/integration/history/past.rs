@@ -97,7 +97,7 @@ fn a_deletion_is_found(program: PathBuf) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak"]
 fn etcd_3_5_serves_the_time_before_a_deletion() {
     a_deletion_is_found(other_etcd("etcd-3.5"));
 }
@@ -109,7 +109,7 @@ fn etcd_3_6_serves_the_time_before_a_deletion() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak"]
 fn etcd_3_7_serves_the_time_before_a_deletion() {
     a_deletion_is_found(other_etcd("etcd-3.7"));
 }

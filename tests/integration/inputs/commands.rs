@@ -13,7 +13,7 @@ const CLIENT: &str =
     "export ETCDCTL_CACERT=api/ca.crt ETCDCTL_CERT=api/admin.crt ETCDCTL_KEY=api/admin.key";
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn snapshots_of_other_tools_are_read_or_rejected_with_advice() {
     let cluster = Cluster::empty();
     let described: Value =
@@ -111,7 +111,7 @@ fn splice(client: TcpStream, server: TcpStream) {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn a_kubeconfig_works_wherever_it_does_for_kubectl() {
     let cluster = Cluster::empty();
     let reaches_the_api = |setup: &str| {
@@ -133,7 +133,7 @@ fn a_kubeconfig_works_wherever_it_does_for_kubectl() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn the_api_is_reached_with_the_certificates_with_which_kubectl_reaches_it() {
     let cluster = Cluster::empty();
     let reaches_the_api = |setup: &str| {
@@ -172,7 +172,7 @@ fn the_api_is_reached_with_the_certificates_with_which_kubectl_reaches_it() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
     let shell = Shell::new();
     let bed = Bed::new();
@@ -237,7 +237,7 @@ fn dns_server() -> Ipv4Addr {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and root"]
+#[ignore = "needs etcd, Kubernetes and root; soak"]
 fn names_are_resolved_without_loading_the_machines_nss_modules() {
     let cluster = Cluster::empty();
     cluster

@@ -70,7 +70,7 @@ fn wait_for_reason(cluster: &Cluster, object: &str, reason: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn an_object_that_cannot_be_read_affects_only_itself() {
     let cluster = with_crds();
     let deep = |object: Value| {
@@ -132,7 +132,7 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn a_crlf_ca_is_used_a_corrected_schedule_applies_and_messages_are_escaped() {
     let cluster = with_crds();
     let controller = Controller::start(&cluster);
@@ -169,7 +169,7 @@ fn a_crlf_ca_is_used_a_corrected_schedule_applies_and_messages_are_escaped() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn the_schemas_accept_what_the_users_own_tools_do() {
     let cluster = with_crds();
     let try_create = |kind: &str, spec: Value| {

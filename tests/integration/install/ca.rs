@@ -14,7 +14,7 @@ fn read(shell: &Shell, name: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs openssl"]
+#[ignore = "needs openssl; soak"]
 fn every_common_format_is_converted_for_the_controller() {
     let shell = Shell::new();
     shell.make_ca("other");

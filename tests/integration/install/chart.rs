@@ -231,7 +231,7 @@ fn the_values_schema_has_every_setting_that_the_command_takes() {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and helm"]
+#[ignore = "needs etcd, Kubernetes and helm; soak"]
 fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
     let cluster = Cluster::up();
     let helm = |flags: &str| {

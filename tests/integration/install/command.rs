@@ -52,7 +52,7 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     let cluster = Cluster::up();
     let stored = || pair(&cluster.get("kube-system", "secret/etcd-ca"));
@@ -85,7 +85,7 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn waiting_reports_why_the_operator_is_not_running() {
     let cluster = Cluster::up();
     let wait = || cluster.run("etcd-operator install --timeout 0");

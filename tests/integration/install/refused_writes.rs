@@ -9,7 +9,7 @@ const LEASE: &str = "lease/etcd-operator";
 const WEBHOOK_FAILS: &str = "failed calling webhook \"dead.example.com\"";
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn the_status_quotes_a_dead_webhook_and_a_full_database_and_writes_nothing() {
     let cluster = Cluster::with_quota(8 << 20);
     cluster.add_node("cp1", Some("192.0.2.1"));

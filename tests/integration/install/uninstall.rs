@@ -5,7 +5,7 @@ use serde_json::json;
 use super::harness::Cluster;
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn uninstall_refuses_while_there_are_clusters_and_keeps_the_users_data() {
     let cluster = Cluster::up();
     let uninstall = || cluster.run("etcd-operator uninstall");

@@ -16,7 +16,7 @@ fn granted_secrets(cluster: &Cluster, namespace: &str) -> Value {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
     let cluster = Cluster::up();
     let ns = "etcd-system";
@@ -71,7 +71,7 @@ fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn the_released_kustomization_is_upgraded_with_its_edits() {
     let cluster = Cluster::up();
     let ns = "kube-system";
@@ -127,7 +127,7 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn edits_that_would_be_misread_are_refused() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -158,7 +158,7 @@ fn edits_that_would_be_misread_are_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn renewing_the_ca_keeps_the_other_trusted_cas() {
     let cluster = Cluster::up();
     cluster.shell.make_ca("clients");
@@ -176,7 +176,7 @@ fn renewing_the_ca_keeps_the_other_trusted_cas() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak"]
 fn the_data_directory_is_found_in_the_members_pods_when_all_else_is_deleted() {
     let cluster = Cluster::up();
     cluster.pretend_member_pod("/mnt/etcd");

@@ -61,7 +61,7 @@ fn flipped_value() -> String {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_member_whose_data_differs_from_its_peers_is_refused_until_it_matches_again() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -90,7 +90,7 @@ fn assert_refused(node: &mut Node, why: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn an_unreadable_database_or_log_is_distinguished_from_other_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -140,7 +140,7 @@ fn an_unreadable_database_or_log_is_distinguished_from_other_exits() {
 
 /// A disk that acknowledges writes before they are durable leaves this after a power loss.
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_database_that_is_older_than_the_log_is_distinguished_from_other_exits() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -271,19 +271,19 @@ async fn remove_and_disarm(
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak; heavy"]
 fn etcd_3_5_raises_the_alarm_and_accepts_the_controllers_calls() {
     raises_the_alarm_and_accepts_the_controllers_calls(&other_etcd("etcd-3.5"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn etcd_3_6_raises_the_alarm_and_accepts_the_controllers_calls() {
     raises_the_alarm_and_accepts_the_controllers_calls(&etcd_bin("etcd"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak; heavy"]
 fn etcd_3_7_raises_the_alarm_and_accepts_the_controllers_calls() {
     raises_the_alarm_and_accepts_the_controllers_calls(&other_etcd("etcd-3.7"));
 }

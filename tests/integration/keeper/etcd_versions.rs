@@ -107,7 +107,7 @@ fn assert_join_is_rejected(bed: &Bed, through: &Node, etcd: &Path) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; soak; heavy"]
 fn three_members_downgrade_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_data() {
     let (new, middle, old) = (other_etcd("etcd-3.7"), etcd_bin("etcd"), other_etcd("etcd-3.5"));
     let bed = Bed::new();
@@ -168,7 +168,7 @@ fn three_members_downgrade_from_3_7_to_3_6_to_3_5_once_etcd_has_converted_their_
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; soak; heavy"]
 fn three_members_upgrade_from_3_5_to_3_7_and_roll_back_before_the_cluster_version_rises() {
     let (old, middle, new) = (other_etcd("etcd-3.5"), etcd_bin("etcd"), other_etcd("etcd-3.7"));
     let bed = Bed::new();
@@ -231,19 +231,19 @@ fn three_members_upgrade_from_3_5_to_3_7_and_roll_back_before_the_cluster_versio
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak; heavy"]
 fn etcd_3_5_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
     restarts_a_learner_once(&other_etcd("etcd-3.5"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn etcd_3_6_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
     restarts_a_learner_once(&etcd_bin("etcd"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak; heavy"]
 fn etcd_3_7_is_restarted_once_if_its_first_proposal_is_inside_its_snapshot() {
     restarts_a_learner_once(&other_etcd("etcd-3.7"));
 }

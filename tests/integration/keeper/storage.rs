@@ -81,7 +81,7 @@ fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn a_real_database_is_read_while_its_etcd_writes_it() {
     let mut bed = Bed::with_boot();
     let client = bed.boot().client.clone();

@@ -116,7 +116,7 @@ fn verdict(files: &[&str]) -> Value {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
     let dir = tempfile::tempdir().unwrap();
     let root = dir.path();

@@ -9,7 +9,7 @@ use super::harness::{Relay, api_server, client, cluster, create, watching};
 use crate::keeper::common::{Bed, kill};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak"]
 async fn a_relay_takes_more_connections_than_the_soft_limit_that_it_was_started_with() {
     raise_open_files_limit();
     let bed = Bed::new();

@@ -10,7 +10,7 @@ use super::harness::{Etcdctl, Relay, client, cluster, cluster_of, create, move_l
 use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, other_etcd, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_member_loss() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
@@ -55,7 +55,7 @@ async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_m
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
@@ -90,7 +90,7 @@ fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn a_silent_watch_gets_progress_only_if_it_asked_for_it() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -111,7 +111,7 @@ async fn a_silent_watch_gets_progress_only_if_it_asked_for_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
     const MIB: usize = 40;
     let bed = Bed::new();
@@ -151,7 +151,7 @@ async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak; heavy"]
 async fn a_streamed_list_is_relayed_and_an_older_etcd_makes_its_client_fall_back() {
     for (program, can_stream) in [(other_etcd("etcd-3.7"), true), (etcd_bin("etcd"), false)] {
         let bed = Bed::new();

@@ -46,7 +46,7 @@ async fn contend(mut client: Client, stop: Arc<AtomicBool>) -> Vec<i64> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_lost_answers() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
@@ -115,7 +115,7 @@ async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_los
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 async fn a_full_database_can_be_emptied_through_the_relay_also_after_its_cold_start() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &["--quota-backend-bytes=4194304"]);
@@ -156,7 +156,7 @@ async fn a_full_database_can_be_emptied_through_the_relay_also_after_its_cold_st
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &["--max-request-bytes=10000"]);
@@ -191,7 +191,7 @@ async fn what_cannot_have_a_receipt_is_sent_bare_and_etcds_errors_pass() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn requests_are_held_while_the_only_member_is_down_and_one_that_was_given_up_is_not_sent() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 1, &[]);
@@ -219,7 +219,7 @@ async fn requests_are_held_while_the_only_member_is_down_and_one_that_was_given_
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn a_compaction_that_outlasts_the_relays_timeout_succeeds() {
     let bed = Bed::new();
     let slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=100ms"];
@@ -239,7 +239,7 @@ async fn a_compaction_that_outlasts_the_relays_timeout_succeeds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn a_write_in_doubt_ends_with_an_error_after_which_etcds_client_does_not_repeat_it() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 1, &[]);
@@ -262,7 +262,7 @@ async fn a_write_in_doubt_ends_with_an_error_after_which_etcds_client_does_not_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_receipts() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);

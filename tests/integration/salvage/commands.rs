@@ -292,7 +292,7 @@ fn a_result_is_restored_without_etcdutl() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; soak"]
 fn a_result_is_restored_for_etcd_3_5_and_3_7_too() {
     ["etcd-3.5", "etcd-3.7"].into_iter().for_each(|it| restores_without_etcdutl(&other_etcd(it)));
 }

@@ -307,7 +307,7 @@ impl Count {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn a_few_cuts_are_served_and_none_that_is_called_complete_is_wrong() {
     assert!(
         run(&[etcd_bin("etcd")], &[&CUTS[..3], &OTHER_DAMAGE[..5]].concat(), 8, 600).complete > 0
@@ -315,13 +315,13 @@ fn a_few_cuts_are_served_and_none_that_is_called_complete_is_wrong() {
 }
 
 #[test]
-#[ignore = "needs etcd; slow"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; soak; heavy"]
 fn of_200_cuts_on_etcd_3_5_to_3_7_four_in_five_whose_values_are_left_are_recovered() {
     recovers(&CUTS, std::env::var("CUTS").map_or(200, |it| it.parse().unwrap()));
 }
 
 #[test]
-#[ignore = "needs etcd; slow"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; soak; heavy"]
 fn of_other_damage_on_etcd_3_5_to_3_7_the_same_holds() {
     recovers(&OTHER_DAMAGE, 66);
 }

@@ -77,7 +77,7 @@ fn journal_lines(loopback: &Loopback) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak; alone"]
 async fn an_undisturbed_run_is_clean_and_covers_every_type() {
     let loopback = Loopback::up();
     let running = loopback.witness(50).await;
@@ -103,7 +103,7 @@ async fn an_undisturbed_run_is_clean_and_covers_every_type() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak; alone"]
 async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness(LIGHT_RATE).await;
@@ -127,7 +127,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; soak; alone"]
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness(LIGHT_RATE).await;

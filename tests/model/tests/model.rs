@@ -123,7 +123,7 @@ fn assert_reached(reached: &BTreeSet<&'static str>, all: &[&str]) {
 }
 
 #[test]
-#[ignore = "slow: run with make model"]
+#[ignore = "soak"]
 fn corruption_is_held_at_size_two_and_repaired_at_size_three_despite_faults() {
     let flipped = |of, alarm| Change::FlippedBits { of, alarm };
     let reached = survive(after(&[
@@ -135,7 +135,7 @@ fn corruption_is_held_at_size_two_and_repaired_at_size_three_despite_faults() {
 }
 
 #[test]
-#[ignore = "slow: run with make model"]
+#[ignore = "soak"]
 fn a_new_pod_is_rolled_out_or_rolled_back_despite_faults() {
     let reached = survive(after(&[
         (1, 1, 2, Change::Pod(1)),
@@ -191,7 +191,7 @@ fn scaling_and_replacement_survive_faults() {
 }
 
 #[test]
-#[ignore = "slow: run with make model"]
+#[ignore = "soak"]
 fn new_settings_are_rolled_out_despite_faults() {
     let jobs = || {
         after(
@@ -265,7 +265,7 @@ fn a_pivot_without_relays_survives_faults_at_any_point() {
 }
 
 #[test]
-#[ignore = "slow: run with make model"]
+#[ignore = "soak"]
 fn scaling_and_rollouts_without_relays_survive_faults() {
     let changes =
         [(1, Change::Size(3)), (3, Change::Size(1)), (3, Change::Settings), (3, Change::Pod(1))];

@@ -9,7 +9,7 @@ use super::{recovery, request, wait_step};
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn an_election_does_not_count_as_a_lost_quorum() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -40,7 +40,7 @@ fn an_election_does_not_count_as_a_lost_quorum() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn an_unusable_recovery_request_changes_nothing() {
     let bed = Bed::new();
     let node = bed.bootstrapped("cp1");

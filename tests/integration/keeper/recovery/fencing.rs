@@ -11,7 +11,7 @@ use super::{
 use crate::keeper::common::{Bed, Node, etcd_bin};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_needlessly_fenced_node_gets_a_new_member_in_the_running_cluster() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -47,7 +47,7 @@ fn a_needlessly_fenced_node_gets_a_new_member_in_the_running_cluster() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_fenced_node_never_serves_its_old_lineage_again() {
     let bed = Bed::new();
     let (_, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
@@ -103,7 +103,7 @@ fn a_fenced_node_never_serves_its_old_lineage_again() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_lone_old_member_stops_when_it_finds_the_new_lineage() {
     let bed = Bed::new();
     let (mut node, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
@@ -130,7 +130,7 @@ fn recover_then_start_old_quorum(node: &mut Node, others: &mut [Node]) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_quorum_of_old_members_stops_when_the_recovered_node_responds() {
     let bed = Bed::new();
     let (mut node, mut others) = last_of_three(&bed, &etcd_bin("etcd"));
@@ -140,7 +140,7 @@ fn a_quorum_of_old_members_stops_when_the_recovered_node_responds() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn old_members_that_restart_with_a_quorum_keep_querying_the_recovered_node() {
     let bed = Bed::new();
     let mut others = bed.voters(5, &etcd_bin("etcd"));

@@ -13,7 +13,7 @@ use super::{last_of_three, recovery, request, survivor, value, wait_step};
 use crate::keeper::common::{Bed, copy_dir, etcd_bin};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_power_loss_at_any_moment_leaves_the_old_lineage_or_the_new() {
     let seed: u64 = std::env::var("TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let cuts = if std::env::var("TEST_TIER").as_deref() == Ok("soak") { 12 } else { 3 };
@@ -58,7 +58,7 @@ fn a_power_loss_at_any_moment_leaves_the_old_lineage_or_the_new() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_power_loss_at_any_moment_of_a_restore_leaves_the_old_data_or_the_new() {
     let seed: u64 = std::env::var("TEST_SEED").ok().and_then(|seed| seed.parse().ok()).unwrap_or(1);
     let cuts = if std::env::var("TEST_TIER").as_deref() == Ok("soak") { 10 } else { 3 };
@@ -92,7 +92,7 @@ fn a_power_loss_at_any_moment_of_a_restore_leaves_the_old_data_or_the_new() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_power_loss_during_the_switch_continues_with_the_new_data() {
     let bed = Bed::new();
     let (mut node, _others) = last_of_three(&bed, &etcd_bin("etcd"));

@@ -11,7 +11,7 @@ use super::{cluster, recovery, request, revision, value, wait_for_record, wait_s
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn a_snapshot_starts_a_new_lineage_when_all_data_is_lost() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -76,7 +76,7 @@ fn a_snapshot_starts_a_new_lineage_when_all_data_is_lost() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn a_recovery_on_an_empty_disk_is_abandoned_when_the_old_quorum_returns() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -96,7 +96,7 @@ fn a_recovery_on_an_empty_disk_is_abandoned_when_the_old_quorum_returns() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn a_serving_cluster_is_restored_only_when_it_has_a_single_member() {
     let bed = Bed::new();
     let nodes = bed.three_voters(&etcd_bin("etcd"));
@@ -151,7 +151,7 @@ fn a_serving_cluster_is_restored_only_when_it_has_a_single_member() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; soak; heavy"]
 fn a_full_database_accepts_writes_after_a_restore() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");

@@ -17,19 +17,19 @@ use super::{
 use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak; heavy"]
 fn etcd_3_5_recovers_all_acknowledged_writes_from_a_survivor() {
     recovers_from_a_survivor(&other_etcd("etcd-3.5"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn etcd_3_6_recovers_all_acknowledged_writes_from_a_survivor() {
     recovers_from_a_survivor(&etcd_bin("etcd"));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak; heavy"]
 fn etcd_3_7_recovers_all_acknowledged_writes_from_a_survivor() {
     recovers_from_a_survivor(&other_etcd("etcd-3.7"));
 }
@@ -189,7 +189,7 @@ fn value_after_force_new_cluster(bed: &Bed, etcd: &Path, data: &Path) -> Option<
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; heavy"]
 fn data_with_a_corrupt_alarm_accepts_writes_after_a_recovery() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");

@@ -24,32 +24,32 @@ changes! {
     scaled_out_despite_crashes: 3, 1, After::Scale(3);
     scaled_in_despite_crashes: 3, 3, After::Scale(1);
     settings_rolled_out_despite_crashes: 3, 3, After::Settings;
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     version_rolled_out_despite_crashes: 3, 3, After::Version;
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     bad_version_rolled_back_despite_crashes: 3, 3, After::BadVersion;
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     downgraded_despite_crashes: 3, 3, After::Downgrade(None);
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     replaced_with_its_node_despite_crashes: 4, 3, After::Gone(1);
     replaced_after_a_wipe_of_the_first_despite_crashes: 3, 3, After::Wipe(0);
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     replaced_after_a_wipe_of_the_last_despite_crashes: 3, 3, After::Wipe(2);
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     replaced_if_named_despite_crashes: 3, 3, After::Corrupt { node: 0, is_named: true };
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     replaced_if_unnamed_despite_crashes: 3, 3, After::Corrupt { node: 2, is_named: false };
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     one_full_despite_crashes: 3, 1, After::Full;
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     three_full_despite_crashes: 3, 3, After::Full;
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     readdressed_despite_crashes: 3, 3, After::Moved(2);
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     restored_to_no_members_despite_crashes: 3, 3, After::Restored { earlier_members: false };
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     restored_to_earlier_members_despite_crashes: 3, 3, After::Restored { earlier_members: true };
-    #[ignore = "slow: run with make crash-points"]
+    #[ignore = "soak"]
     made_blank_despite_crashes: 3, 3, After::Blank;
 }
 
@@ -166,7 +166,7 @@ fn etcd_members_restored_from_a_backup_are_corrected_without_a_restart() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_recreated_etcd_cluster_finds_its_members_with_any_kind_of_boot_etcd() {
     for (boot, boot_is) in [
         (BootHost::Node(0), BootIs::Default),
@@ -192,7 +192,7 @@ fn a_recreated_etcd_cluster_finds_its_members_with_any_kind_of_boot_etcd() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_downgrade_that_is_disturbed_ends_with_members_that_can_read_their_data() {
     // The times cover before and after the conversion, and between two restarts, which without
     // relays are 150 s apart.
@@ -252,7 +252,7 @@ fn a_backup_precedes_a_change_of_size_but_not_the_replacement_of_a_lost_member()
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn two_controllers_change_the_size_and_replace_members_together() {
     for &(nodes, size, after) in CHANGES {
         let outcome =

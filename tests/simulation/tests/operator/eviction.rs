@@ -25,7 +25,7 @@ fn a_learner_on_a_dead_link_is_evicted_for_another_node() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_learner_on_the_only_node_that_is_left_is_tried_there_again_under_a_new_name() {
     for size in [1, 3] {
         let nodes = size as usize;
@@ -47,7 +47,7 @@ fn a_learner_on_the_only_node_that_is_left_is_tried_there_again_under_a_new_name
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_learner_whose_data_grows_is_waited_for_however_long_it_takes() {
     // Of 120 entries a second, 20 are new. So the 20,000 take 200 s, in which its etcd does not
     // respond.
@@ -62,7 +62,7 @@ fn a_learner_whose_data_grows_is_waited_for_however_long_it_takes() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn the_controller_dies_in_each_call_around_an_eviction() {
     let base = Case { slow: Some((1, 0, Ms::MAX)), ..Case::of(Setup::of(4, 3)) };
     let reference = undisturbed(&base);

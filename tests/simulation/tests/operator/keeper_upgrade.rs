@@ -27,7 +27,7 @@ fn keepers_are_upgraded_one_at_a_time_and_no_etcd_restarts() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn keepers_are_upgraded_one_at_a_time_despite_crashes() {
     let (base, reference) = upgrade();
     let mut cases = crashes(reference, Who::Controller(0), base);

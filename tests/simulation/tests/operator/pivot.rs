@@ -56,7 +56,7 @@ fn two_controllers_lead_and_one_dies() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_boot_etcd_that_is_a_plain_process_is_stopped_by_its_command_despite_crashes() {
     for (size, boot) in [(1, BootHost::Node(0)), (3, BootHost::Node(0)), (3, BootHost::Elsewhere)] {
         let base =
@@ -83,7 +83,7 @@ fn a_boot_etcd_that_is_a_plain_process_is_stopped_by_its_command_despite_crashes
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_boot_command_that_is_never_run_causes_a_hold_with_a_remedy() {
     for size in [1, 3] {
         let outcome =
@@ -114,7 +114,7 @@ fn a_boot_command_that_is_never_run_causes_a_hold_with_a_remedy() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_boot_that_advertises_a_name_is_held_and_nothing_is_joined_to_it() {
     let outcome = simulate(&Case {
         boot_peer_url: Some("https://boot.example:12380"),

@@ -50,7 +50,7 @@ fn a_pivot_without_relays_completes_despite_crashes() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn members_are_removed_and_restarted_without_relays_despite_crashes() {
     survives_without_relays(3, After::Scale(1));
     survives_without_relays(3, After::Settings);

@@ -23,7 +23,7 @@ fn a_standalone_cluster_is_bootstrapped_once_and_archived_when_deleted() {
 }
 
 #[test]
-#[ignore = "slow: run with make crash-points"]
+#[ignore = "soak"]
 fn a_standalone_cluster_is_bootstrapped_once_despite_crashes() {
     for after in [After::Nothing, After::Scale(1), After::Wipe(1), After::Deleted] {
         let base = standalone(3, 3, after);

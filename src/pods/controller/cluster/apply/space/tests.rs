@@ -321,25 +321,25 @@ async fn recovers_from_nospace(what: &str) {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.5; soak; fills a database"]
 async fn real_etcd_3_5_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.5").await;
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; fills a database"]
 async fn real_etcd_3_6_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd").await;
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd and etcd 3.7; soak; fills a database"]
 async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd-3.7").await;
 }
 
 #[tokio::test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; fills a database"]
 async fn real_etcd_is_compacted_at_the_newest_observed_revision() {
     let _turn = ONE_AT_A_TIME.lock().await;
     let etcds = Etcds::start("etcd");

@@ -1,0 +1,103 @@
+#!/usr/bin/env bash
+# Checks within seconds what this machine can do. Prints a line for each thing that is missing, and then fails.
+# usage: machine.sh bed          runs the test bed; if only Debian packages are missing, they are installed
+#        machine.sh ABILITY...   rust: builds the operator            root: mounts file systems and creates namespaces
+#                                go: builds etcd and other tools      kind: creates a kind cluster
+set -uo pipefail
+cd "$(dirname "$0")/.." || exit
+PATH=$PATH:/usr/sbin:/sbin
+
+has() { command -v "$1" > /dev/null; }
+can_link() { cc -static -x c -o /dev/null - <<< 'int main(void) { return 0; }' 2> /dev/null; }
+
+check_rust() {
+    local version wanted
+    wanted=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
+    if ! has cargo || ! version=$(rustc --version | cut -d ' ' -f 2); then
+        echo "Rust is missing from the PATH: see https://rustup.rs${SUDO_USER:+, or keep yours with: sudo env \"PATH=\$PATH\" \"HOME=\$HOME\" make ...}"
+    elif ! printf '%s\n' "$wanted" "$version" | sort -CV; then
+        echo "Rust $wanted or later is needed, and this is $version: see https://rustup.rs"
+    fi
+    can_link || { tests/packages.sh gcc libc6-dev > /dev/null && can_link; } ||
+        echo "A C compiler or the static C library is missing: install gcc and libc6-dev (Debian, Ubuntu), or gcc and glibc-static (Fedora)"
+    { mkdir -p target && [ -w target ]; } 2> /dev/null || echo "$PWD/target cannot be written: change its owner, or work in a copy of the source"
+}
+
+check_go() {
+    local version
+    # In a module, an older Go downloads the version that go.mod names, if it may.
+    version=$(cd tests/bed/go/etcd && go env GOVERSION 2> /dev/null)
+    printf '%s\n' go1.26 "$version" | sort -CV || echo "Go 1.26 or later is missing from the PATH${version:+ (found $version)}: see https://go.dev/doc/install"
+}
+
+check_root() {
+    if [ "$(id -u)" != 0 ]; then
+        echo "this user is not root"
+    elif ! grep -qE '^ *0 +0 +4294967295$' /proc/self/uid_map 2> /dev/null && [ -e /proc/self/uid_map ]; then
+        echo "this is root only in a user namespace, as in a rootless container"
+    elif ! unshare --mount --net --pid --fork --mount-proc mount -t tmpfs probe /tmp 2> /dev/null; then
+        echo "root may not create namespaces or mounts here, as in a container without --privileged"
+    fi
+}
+
+# containerd keeps its overlays below target/, which fails if that is an overlay itself.
+can_mount_overlay() (
+    mkdir -p target && probe=$(mktemp -d "$PWD/target/probe.XXXXXX") || exit
+    trap 'rm -rf "$probe"' EXIT
+    cd "$probe" && mkdir lower upper work merged &&
+        unshare --mount mount -t overlay probe -o lowerdir=lower,upperdir=upper,workdir=work merged
+) 2> /dev/null
+
+check_kernel() {
+    [ -w /sys/fs/cgroup/cgroup.procs ] || [ -w /sys/fs/cgroup/memory/cgroup.procs ] || echo "/sys/fs/cgroup has no writable cgroup hierarchy"
+    [ -w /proc/sys/vm/overcommit_memory ] || echo "/proc/sys is read-only, and a kubelet writes to it"
+    can_mount_overlay || echo "$PWD/target cannot hold an overlay file system: put the source on ext4 or XFS, in a container on a volume"
+}
+
+check_resources() {
+    # The kernel keeps a part of the 8 GB for itself.
+    awk '/^MemTotal/ && $2 < 7e6 {printf "the machine has %.1f GB of memory, and 8 are needed\n", $2 / 1e6}' /proc/meminfo
+    # The nodes share this disk, and take no backup unless 15% of it are free.
+    df -Pk target | awk 'NR == 2 && $4 < (needed = $2 * 0.15 + 6 * 2^20) {
+        printf "%s has %d GiB free, and %d are needed (6 GiB and 15%% of its size)\n", $6, $4 / 2^20, needed / 2^20 + 1}'
+}
+
+check_network() {
+    unshare --net sh -c 'ip link add probe type bridge && ip link add type veth && iptables -t nat -N PROBE' 2> /dev/null ||
+        echo "the kernel lacks bridges, veth devices or NAT"
+    ip -o address | awk '$2 != "etcdbed0" && $4 ~ /^(10\.83\.0\.|10\.244\.|fd00:83::|fd00:244:)/ {print $2 " has the address " $4 ", whose network the bed uses"}'
+}
+
+check_packages() {
+    tests/packages.sh containerd runc haproxy iptables iproute2 containernetworking-plugins conntrack curl jq openssl socat procps e2fsprogs perl-base
+}
+
+# usage: require CHECK...   Ends the script if any of them prints a line.
+require() {
+    local check missing
+    missing=$(for check; do "$check"; done)
+    [ -z "$missing" ] || { echo "$missing"; exit 1; }
+}
+
+check_kind() {
+    local refusal
+    if ! has docker; then
+        echo "Docker is missing: see https://docs.docker.com/engine/install/"
+    elif ! refusal=$(timeout 20 docker ps 2>&1); then
+        echo "Docker does not answer. Start it, and check that your user may use it (the group docker): $refusal"
+    fi
+    has kind || echo "kind is missing: see https://kind.sigs.k8s.io/docs/user/quick-start/"
+}
+
+[ "$(uname -s)" = Linux ] || { echo "This needs Linux, because the nodes run the binary that it builds."; exit 1; }
+case ${1:-} in
+    rust | go | root | kind) require "${@/#/check_}" ;;
+    bed)
+        # In stages, so that nothing is installed on a machine that could not run the bed anyway.
+        require check_root
+        require check_go check_kernel check_resources
+        require check_packages
+        require check_network
+        ;;
+    *) echo "usage: machine.sh bed, or machine.sh rust|go|root|kind..." >&2; exit 2 ;;
+esac

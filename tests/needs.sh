@@ -1,0 +1,60 @@
+# shellcheck shell=bash
+# What a test may declare that it needs, and how each need is met. runner.sh sources this.
+
+# usage: obstacle_to NEED   Prints why this machine cannot meet the need, if it cannot. As root it installs Debian packages.
+obstacle_to() {
+    case $1 in
+        root) tests/machine.sh root ;;
+        'a test bed') tests/machine.sh bed ;;
+        'a loop device') losetup --find > /dev/null 2>&1 || echo "the kernel offers none to this user" ;;
+        curl | iptables | jq | npm | openssl | strace | zstd) tests/packages.sh "$1" ;;
+        ip) tests/packages.sh iproute2 ;;
+        'Kubernetes 1.3'[034]) command -v micromamba > /dev/null || echo "micromamba, which downloads it, is not on the PATH" ;;
+        "Debian's etcd" | Prometheus | kind) command -v apt-get > /dev/null || echo "apt-get, which downloads it, is missing" ;;
+        Git | 'release '*) git cat-file -e '90f1caf^{commit}' 2> /dev/null || echo "this is not a Git clone with the whole history" ;;
+    esac
+}
+
+# usage: provide NEED   Installs its tools before the tests start, because a lane has no network, and a build would starve other tests.
+provide() {
+    local name
+    export ETCD_BIN KUBE_BIN S3_BIN
+    case $1 in
+        etcd) ETCD_BIN=$(install_tool etcd) ;;
+        'etcd 3.'[57]) install_tool "${1/ /-}" ;;
+        'an old etcd') install_tool etcd-too-old ;;
+        "Debian's etcd") install_tool etcd-debian ;;
+        Kubernetes | kubeadm | kubectl) KUBE_BIN=$(install_tool kubernetes) ;;
+        'Kubernetes 1.3'[0347]) install_tool kubernetes "${1#* }" ;;
+        'an object store') S3_BIN=$(install_tool s3) ;;
+        'release 0.'[1-5].0) install_tool release "${1#* }" ;;
+        "bootkube's step") install_tool bootkube-step ;;
+        age | helm | Prometheus) install_tool "${1,}" ;;
+        kind) for name in kind kind-host kind-node; do install_tool "$name"; done ;;
+        'a test bed')
+            for name in etcd Kubernetes helm 'an object store'; do provide "$name"; done
+            install_tool etcd-of-kubeadm
+            ;;
+        root | 'a loop device' | Git | Go | curl | ip | iptables | jq | npm | openssl | strace | zstd) ;;
+        *) die "a test needs \"$1\", which tests/needs.sh does not define" ;;
+    esac > /dev/null
+}
+
+install_tool() { tests/tools.sh "$@"; }
+
+# usage: needs_of SELECTION
+needs_of() { cut -f 5 "$1" | tr , '\n' | sed '/^$/d' | sort -u; }
+
+# usage: verify_needs SELECTION   Fails on a need that is not defined, and installs nothing.
+verify_needs() (
+    # shellcheck disable=SC2317,SC2329 # provide calls it.
+    install_tool() { :; }
+    provide_all "$1"
+)
+
+# usage: provide_all SELECTION
+provide_all() {
+    local needs need
+    mapfile -t needs < <(needs_of "$1")
+    for need in "${needs[@]}"; do provide "$need"; done
+}
