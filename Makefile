@@ -112,7 +112,7 @@ year: claim-target ## A simulated year of a continuous backup, on nodes and in b
 	@cargo test --locked --workspace --test year -- --include-ignored
 
 conformance: build ## The relay under the API server's storage tests and a linearizability check; FILTER=storage or linearizable
-	@tests/packages.sh jq
+	@tests/packages.sh jq openssl
 	@RELAY_BIN=$(BUILT)/etcd-operator tests/conformance/run.sh $(FILTER)
 
 crash-points: claim-target ## The simulated controller and agents crash at every one of their calls; FILTER=
@@ -142,7 +142,7 @@ bench: packages build build-release ## Benchmarks of a release build on the bed;
 	@$(if $(filter-out pivot,$(BENCH)),FILTER=$(BENCH) tests/suites.sh bench,tests/bench/run.sh)
 
 bench-backup: build-release ## Backups compared with etcdctl, zstd and etcdutl; GB=4
-	@tests/packages.sh jq zstd time
+	@tests/packages.sh curl jq openssl zstd time
 	@tests/bench/backup.sh
 
 bench-history: build build-release ## The cost of a continuous backup, and the restore of a million changes; GB=4
@@ -154,7 +154,7 @@ bench-usage: build-release ## `snapshot usage`, `snapshot salvage` and `doctor` 
 	@OPERATOR=$(RELEASE_BIN) tests/bench/usage.sh
 
 bench-relay: build-release ## Latency, throughput, memory and CPU of a release build of the relay, beside no proxy and etcd's
-	@tests/packages.sh jq
+	@tests/packages.sh jq openssl
 	@RELAY_BIN=$(RELEASE_BIN) tests/conformance/run.sh cost
 
 mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle

@@ -27,6 +27,7 @@ mod rebuild;
 mod recover;
 mod relay;
 mod salvage;
+mod scripts;
 mod wait;
 mod witness;
 

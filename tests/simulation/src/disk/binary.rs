@@ -44,7 +44,7 @@ impl Binary {
         if let Some(open) = self.upgrade.as_mut().filter(|h| h.step == UpgradeStep::Probation) {
             if now >= self.since + PROBATION_MS {
                 let kept = fs::rename(paths.keeper_next(), paths.keeper());
-                debug_assert!(kept.is_ok(), "{kept:?}");
+                assert!(kept.is_ok(), "{kept:?}");
                 open.step = UpgradeStep::Done;
             }
             return;

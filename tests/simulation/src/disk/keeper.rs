@@ -98,7 +98,7 @@ impl Disks {
             let temporary = paths.dir.join(".state.tmp");
             let wrote =
                 fs::write(&temporary, text).and_then(|()| fs::rename(&temporary, paths.state()));
-            debug_assert!(wrote.is_ok(), "{wrote:?}");
+            assert!(wrote.is_ok(), "{wrote:?}");
             process.written = state;
         }
     }
@@ -122,7 +122,7 @@ impl Disks {
         let text = serde_json::to_vec(image_check).unwrap_or_default();
         if fs::read(&path).ok().as_ref() != Some(&text) {
             let wrote = fs::write(&path, text);
-            debug_assert!(wrote.is_ok(), "{wrote:?}");
+            assert!(wrote.is_ok(), "{wrote:?}");
         }
     }
 }
@@ -201,7 +201,7 @@ fn write_data(
             let made = fs::create_dir_all(paths.member(&order.member_name))
                 .and_then(|()| fs::File::create(&db))
                 .and_then(|file| file.set_len(length));
-            debug_assert!(made.is_ok(), "{made:?}");
+            assert!(made.is_ok(), "{made:?}");
             process.data = Some((order.member_name.clone(), length >> 20));
         }
     }
@@ -283,7 +283,7 @@ fn archive(
         let to = paths.archive().join(format!("{}-0", order.member_name));
         let moved = fs::create_dir_all(paths.archive())
             .and_then(|()| fs::rename(paths.member(&order.member_name), to));
-        debug_assert!(moved.is_ok(), "{moved:?}");
+        assert!(moved.is_ok(), "{moved:?}");
     }
 }
 

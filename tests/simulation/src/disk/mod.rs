@@ -136,13 +136,13 @@ impl Disks {
     /// Makes a new version of the operator available.
     pub(crate) fn upgrade_operator(&self) {
         let wrote = fs::write(self.image(), b"the next keeper's binary");
-        debug_assert!(wrote.is_ok(), "{wrote:?}");
+        assert!(wrote.is_ok(), "{wrote:?}");
     }
 
     /// Gives a node's agent that version.
     pub(crate) fn upgrade(&self, node: usize) {
         let copied = fs::copy(self.image(), self.agent_args(node).keeper_binary);
-        debug_assert!(copied.is_ok(), "{copied:?}");
+        assert!(copied.is_ok(), "{copied:?}");
     }
 
     /// Simulates `recover retire`. The keeper moves to a lineage that the API does not know, and

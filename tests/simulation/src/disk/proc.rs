@@ -61,7 +61,7 @@ pub(super) fn etcd_process(
         let made = fs::create_dir_all(&dir)
             .and_then(|()| fs::write(dir.join("stat"), format!("{pid} (etcd) S 1 1 1 0")))
             .and_then(|()| fs::write(dir.join("cmdline"), listen));
-        debug_assert!(made.is_ok(), "{made:?}");
+        assert!(made.is_ok(), "{made:?}");
     }
 }
 
@@ -105,7 +105,7 @@ impl Disks {
         );
         text.extend(listeners.iter().flat_map(Listener::lines));
         let wrote = fs::write(self.agent_args(node).proc.join("net/tcp"), text);
-        debug_assert!(wrote.is_ok(), "{wrote:?}");
+        assert!(wrote.is_ok(), "{wrote:?}");
         self.sockets[node] = Some(listeners);
     }
 }

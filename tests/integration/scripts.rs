@@ -1,0 +1,127 @@
+//! The scripts behind `make demo` and `make test`, in a source tree without Git. Stand-ins for `id`,
+//! `apt-get` and Docker give them machines that differ from this one.
+
+use std::process::Command;
+
+/// Copies the scripts, and leaves only basic programs on the `PATH`.
+const SETUP: &str = r#"
+    mkdir -p bin tests/kind tests/bed/go/etcd
+    cp "$SOURCE"/tests/*.{sh,awk} tests/
+    cp "$SOURCE/Cargo.toml" .
+    for name in awk bash cat chmod cut dirname grep ls mkdir mktemp mv nproc rm sed sort stat tail \
+        timeout touch tr uname wc; do
+        ln -s "$(command -v "$name")" bin/
+    done
+    export PATH=$PWD/bin CARGO_TARGET_DIR=$PWD/cache BED=unused TMPDIR=$PWD
+    stand_in() { printf '#!/usr/bin/env bash\n%s\n' "$2" > "$1"; chmod +x "$1"; }
+    stand_in bin/id 'echo 1000'
+"#;
+
+/// Returns whether the script succeeded, and all of its output.
+fn run(script: &str) -> Result<String, String> {
+    let directory = tempfile::tempdir().unwrap();
+    let output = Command::new("bash")
+        .args(["-euo", "pipefail", "-c", &format!("exec 2>&1\n{SETUP}\n{script}")])
+        .current_dir(directory.path())
+        .env_clear()
+        .env("PATH", std::env::var_os("PATH").unwrap())
+        .env("SOURCE", env!("CARGO_MANIFEST_DIR"))
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    if output.status.success() { Ok(text) } else { Err(text) }
+}
+
+#[track_caller]
+fn assert_has(output: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(output.contains(part), "no `{part}` in:\n{output}");
+    }
+}
+
+#[test]
+fn a_demo_that_cannot_run_names_what_the_bed_and_kind_lack_and_builds_nothing() {
+    let output = run("tests/demo.sh").unwrap_err();
+    assert_has(
+        &output,
+        &["not root", "Rust is missing", "Go 1.26", "Docker is missing", "kind is missing"],
+    );
+    assert!(output.ends_with("The demo needs one of the two.\n"), "{output}");
+}
+
+#[test]
+fn the_demo_uses_kind_if_only_that_can_run() {
+    let output = run("stand_in bin/docker true
+        stand_in bin/kind true
+        stand_in tests/kind/demo.sh 'echo running on kind'
+        tests/demo.sh");
+    assert_has(&output.unwrap(), &["not root", "running on kind"]);
+}
+
+#[test]
+fn only_missing_programs_are_installed_and_apt_may_remove_nothing() {
+    let output = run(r#"stand_in bin/id 'echo 0'
+        stand_in bin/containerd true
+        stand_in bin/ctr true
+        stand_in bin/apt-get 'echo "E: refused $*"; exit 100'
+        tests/packages.sh containerd absent"#)
+    .unwrap_err();
+    assert_has(&output, &["missing packages: absent (apt-get said: E: refused", " --no-remove "]);
+    assert!(!output.contains("containerd"), "{output}");
+}
+
+#[test]
+fn cargo_forgets_only_the_workspaces_crates_and_only_after_another_checkout() {
+    let output = run("fingerprints=cache/triple/debug/.fingerprint
+        mkdir -p $fingerprints/{etcd-operator-old,tokio}
+        echo /elsewhere > cache/.checkout
+        tests/claim-target.sh
+        mkdir $fingerprints/etcd-operator-new
+        tests/claim-target.sh
+        ls $fingerprints");
+    assert_eq!(output.unwrap(), "etcd-operator-new\ntokio\n");
+}
+
+/// Selects the tests of `make test` from these lines, prints their names, and counts one as passed.
+fn select_and_summarize(declarations: &str) -> String {
+    format!(
+        r#". tests/runner.sh
+        awk -f tests/catalog.awk <<< '{declarations}' > "$scratch/catalog"
+        verify_needs "$scratch/catalog"
+        select_tests 'tier == "test"' > selection
+        skip_impossible selection
+        echo "runs: $(cut -f 2 selection)."
+        count integration tests 1 0 0
+        summarize test "$(wc -l < "$scratch/catalog")""#
+    )
+}
+
+const DECLARATIONS: &str = "binary quick needs etcd; heavy
+binary slow needs etcd; soak
+binary mounts needs etcd, jq and root
+binary parses needs jq";
+
+#[test]
+fn the_last_lines_say_what_was_skipped_and_why() {
+    let output = run(&select_and_summarize(DECLARATIONS)).unwrap();
+    assert_has(
+        &output,
+        &["runs: quick.", "1 that need root: this user is not root", "1 that need jq: missing"],
+    );
+    assert!(output.ends_with("1 passed, 0 failed, 3 skipped\n"), "{output}");
+}
+
+#[test]
+fn in_ci_a_test_that_the_machine_cannot_run_fails() {
+    let script = format!("export CI=true\n{}", select_and_summarize(DECLARATIONS));
+    let output = run(&script).unwrap_err();
+    assert!(output.ends_with("1 passed, 2 failed, 1 skipped\n"), "{output}");
+}
+
+#[test]
+fn a_misspelled_declaration_is_refused() {
+    let unknown_tier = run(&select_and_summarize("binary slow needs etcd; saok"));
+    assert_has(&unknown_tier.unwrap_err(), &[r#"slow: #[ignore] has "saok""#]);
+    let unknown_need = run(&select_and_summarize("binary slow needs ectd; soak"));
+    assert_has(&unknown_need.unwrap_err(), &[r#"needs "ectd", which tests/needs.sh"#]);
+}
