@@ -7,10 +7,10 @@
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_etcd::client::{CALL_TIMEOUT, EtcdClient};
 use etcd_operator_etcd::compaction;
 use etcd_operator_etcd::dial::Endpoint;
-use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_etcd::error::{ErrorKind, EtcdError};
 use etcd_operator_plan::diagnosis::repair::Action;
 use etcd_operator_plan::diagnosis::{Facts, Listing, Repair};
 use etcd_operator_plan::{EtcdHealth, ListedMember};
@@ -56,6 +56,16 @@ pub enum RepairError {
 
 fn no_healthy_voter() -> RepairError {
     RepairError::Stopped("no voter is healthy".into())
+}
+
+/// Transfers the leadership. It is no failure if an election gets there first, because the next
+/// step is planned from a new observation.
+async fn move_leader(leader: &EtcdClient, to: MemberId) -> Result<(), EtcdError> {
+    let term = leader.status(CALL_TIMEOUT).await?.raft_term;
+    let Err(error) = leader.move_leader(to).await else { return Ok(()) };
+    let has_moved = error.kind() == ErrorKind::NotLeader
+        || leader.status(CALL_TIMEOUT).await.is_ok_and(|status| status.raft_term > term);
+    if has_moved { Ok(()) } else { Err(error) }
 }
 
 impl<'a> Repairs<'a> {
@@ -141,7 +151,7 @@ impl<'a> Repairs<'a> {
                     name(from),
                     name(to)
                 ));
-                self.client(from)?.move_leader(to).await?;
+                move_leader(&self.client(from)?, to).await?;
             }
             Action::Wait(_) | Action::Refuse(_) | Action::Done => {}
         }

@@ -8,8 +8,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterSpec};
-use etcd_operator_client::retry::is_response_lost;
-use etcd_operator_command::progress::Follower;
+use etcd_operator_client::clock;
+use etcd_operator_client::retry::{ApiFailure, pauses};
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Status;
 use kube::{Api, Resource, ResourceExt as _};
@@ -18,8 +18,6 @@ use serde_json::Value;
 
 /// A failure is final once this time has passed since the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
-/// The pauses between the attempts grow from this length.
-const BASE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends a request that does no harm if it is executed twice.
 ///
@@ -28,27 +26,23 @@ const BASE_PAUSE: Duration = Duration::from_millis(100);
 pub(crate) async fn retried<T, F: Future<Output = kube::Result<T>>>(
     request: impl Fn() -> F,
 ) -> kube::Result<T> {
-    let mut follower = Follower::new(RETRY_LIMIT).every(BASE_PAUSE);
+    let started = clock::instant();
+    let mut pauses = pauses();
     let mut was_interrupted = false;
     loop {
         let error = match request().await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
-        was_interrupted |= is_response_lost(&error);
-        let is_transient = match &error {
-            // An API server responds with 429 while it fills the cache of a kind, after its own
-            // start or after a CRD has changed.
-            kube::Error::Api(status) if status.code == 429 => true,
-            kube::Error::Api(status) if status.code < 500 => false,
-            // The server that closed the connection may be restarting.
-            _ => was_interrupted,
-        };
-        if !is_transient || follower.has_timed_out() {
+        let failure = ApiFailure::of(&error);
+        was_interrupted |= failure == ApiFailure::Interrupted;
+        // A server that has closed a connection may be restarting. If it is unavailable from the
+        // start, the user should hear that at once.
+        let is_down = failure == ApiFailure::Unavailable && !was_interrupted;
+        if !failure.is_transient() || is_down || started.elapsed() >= RETRY_LIMIT {
             return Err(error);
         }
-        follower.back_off();
-        follower.pause().await;
+        clock::sleep(pauses.next_pause()).await;
     }
 }
 

@@ -5,19 +5,18 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::{Layout, Order, Paths, RequiredIndex, State};
 use etcd_operator_node::control_plane::children;
 use etcd_operator_node::files::{read, stamp};
 use etcd_operator_node::host::has_address;
-use etcd_operator_node::peers::{self, EndpointError, ExpectedCluster, MemberListError};
+use etcd_operator_node::peers::{self, ExpectedCluster, member_list_after_election};
 use etcd_operator_node::recover::retired;
 use etcd_operator_node::{identity, order};
+use etcd_operator_types::KeeperReason;
 use etcd_operator_types::inspection::{Data, FORMAT, Report};
 use etcd_operator_types::url::strict_address;
-use etcd_operator_types::{KeeperReason, quorum_of};
 
 use crate::certificates;
 use crate::error::RecoverError;
@@ -57,7 +56,10 @@ pub async fn collect(target: &Target) -> Result<Report, RecoverError> {
         report.member_id = owner.member.to_string();
         report.removed = state.removed.contains(&report.member_id);
         let expected = ExpectedCluster::new(owner.cluster, Some(owner.member), &state);
-        match list_after_election(&paths.pki(), &report.endpoints, &expected).await {
+        // The advice for a lost quorum is to stop members, which would harm a cluster that has only
+        // lost its leader.
+        let pki = paths.pki();
+        match member_list_after_election(&pki, &report.endpoints, &expected, QUERY_TIMEOUT).await {
             Ok(list) => report.quorum = Some(list.members.len()),
             Err(error) => {
                 let hint = missing_address(&report.own_endpoint)
@@ -71,34 +73,6 @@ pub async fn collect(target: &Target) -> Result<Report, RecoverError> {
     let own_name = order.as_ref().map(|order| order.member_name.as_str());
     report.data = data_dirs(&paths, own_name, state.required_index.as_ref(), &report)?;
     Ok(report)
-}
-
-/// Asks for the member list, and asks again while an election may be in progress. The advice for a
-/// lost quorum is to stop members, which would harm a cluster that has only lost its leader.
-async fn list_after_election(
-    pki: &Path,
-    endpoints: &[String],
-    expected: &ExpectedCluster,
-) -> Result<Members, MemberListError> {
-    let started = clock::instant();
-    loop {
-        let list = peers::member_list(pki, endpoints, expected, QUERY_TIMEOUT).await;
-        let Err(MemberListError::AllFailed(errors)) = &list else { return list };
-        if !may_be_electing(errors) || started.elapsed() > QUERY_TIMEOUT {
-            return list;
-        }
-    }
-}
-
-/// Whether a leader has just been elected, or enough members run to elect one. `errors` has an entry
-/// for each endpoint.
-fn may_be_electing(errors: &[EndpointError]) -> bool {
-    let has_new_leader = errors
-        .iter()
-        .any(|error| matches!(error, EndpointError::Etcd(cause) if cause.is_leader_change()));
-    let leaderless =
-        errors.iter().filter(|error| matches!(error, EndpointError::NoLeader(_))).count();
-    has_new_leader || leaderless >= quorum_of(errors.len())
 }
 
 /// Whether the member of the keeper's last order serves with a quorum.

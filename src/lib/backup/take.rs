@@ -254,10 +254,7 @@ async fn find_history(
 /// Checks that the member has the cluster's data: a linearizable read shows that it is part of a
 /// quorum, and there is no CORRUPT alarm.
 async fn check_source(etcd: &dyn Endpoint, request: &Request) -> Result<MemberStatus, Error> {
-    let members = match etcd.member_list(CALL_TIMEOUT).await {
-        Err(error) if error.is_leader_change() => etcd.member_list(CALL_TIMEOUT).await?,
-        result => result?,
-    };
+    let members = etcd.member_list(CALL_TIMEOUT).await?;
     let status = etcd.status(CALL_TIMEOUT).await?;
     if let Some(wanted) = request.cluster_id.filter(|id| *id != members.cluster_id) {
         let why = format!(

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http::header::{CONTENT_LENGTH, CONTENT_TYPE, RETRY_AFTER};
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response};
 use http_body_util::{BodyExt as _, BodyStream, Full, StreamBody, combinators::UnsyncBoxBody};
 use kube::Client;
 use kube::client::Body;
@@ -17,6 +17,7 @@ use crate::clock;
 use crate::depth::DepthLimit;
 use crate::observer::{self, ApiCall, CallObserver};
 use crate::request::{copy, is_streaming, timeout};
+use crate::retry::{ApiFailure, NoResponse};
 
 /// How often a command retries a request after `Retry-After`. kubectl uses the same number.
 const RETRIES: u32 = 10;
@@ -47,20 +48,6 @@ pub(crate) struct Failover {
     choice: watch::Sender<Choice>,
     probe_trigger: Arc<Notify>,
     observer: OnceLock<Arc<dyn CallObserver>>,
-}
-
-/// Why a request got no response. The text appears in logs and conditions.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum NoResponse {
-    #[error("API server {url} is slow: no response within {} s", limit.as_secs())]
-    Timeout { url: String, limit: Duration },
-    #[error(
-        "failed over from API server {url} while the request was waiting; the next request goes to \
-         another server"
-    )]
-    Abandoned { url: String },
-    #[error("API server {url} stopped responding while the request was waiting; reconnecting")]
-    Reconnecting { url: String },
 }
 
 impl Failover {
@@ -261,9 +248,9 @@ pub(crate) fn retrying_client(failover: &Arc<Failover>, namespace: &str) -> Clie
 /// How long to wait before a retry, if one is safe. A request that got 429 was not executed. After
 /// a server error that is unknown, so only a read is retried.
 fn retry_after<B>(response: &Response<B>, method: &Method) -> Option<Duration> {
-    let status = response.status();
-    let is_safe = status == StatusCode::TOO_MANY_REQUESTS
-        || (status.is_server_error() && method == Method::GET);
+    let failure = ApiFailure::of_response(response.status().as_u16(), "");
+    let is_safe =
+        failure.is_transient() && (method == Method::GET || !failure.may_have_taken_effect());
     let seconds = response.headers().get(RETRY_AFTER)?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds)).filter(|wait| is_safe && *wait <= MAX_RETRY_AFTER)
 }

@@ -1,20 +1,88 @@
-//! How often a slow or failing API is asked again.
-//!
-//! This is the only user of the unmaintained crate `backoff`. deny.toml has the exception and the
-//! plan to replace it.
+//! Which failures of the API may pass, and how soon it is asked again.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use backoff::ExponentialBackoff;
-use backoff::backoff::Backoff as _;
+use etcd_operator_etcd::error as etcd;
+use etcd_operator_etcd::pauses::Pauses;
 
 use crate::clock::{self, Instant};
-use crate::failover::NoResponse;
 
 /// The longest pause, which bounds the delay after an API server recovers.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+/// What a failed request says about another attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ApiFailure {
+    /// The API server has refused the request itself, and stored nothing.
+    Refused,
+    /// The API server has not executed the request. It sheds load, or fills the cache of a kind
+    /// after its own start or after a CRD has changed.
+    Throttled,
+    /// The response was lost, or etcd elected a leader meanwhile.
+    Interrupted,
+    /// The API server, its etcd or a webhook has failed or is unreachable.
+    Unavailable,
+}
+
+impl ApiFailure {
+    /// Classifies the error of a request.
+    #[must_use]
+    pub fn of(error: &kube::Error) -> Self {
+        match error {
+            kube::Error::Api(status) => Self::of_response(status.code, &status.message),
+            _ if is_response_lost(error) => Self::Interrupted,
+            _ => Self::Unavailable,
+        }
+    }
+
+    pub(crate) fn of_response(code: u16, message: &str) -> Self {
+        let is_election = etcd::classify_message(message)
+            .is_some_and(|kind| etcd::ErrorKind::OF_ELECTIONS.contains(&kind));
+        match code {
+            429 => Self::Throttled,
+            500.. if is_election => Self::Interrupted,
+            500.. => Self::Unavailable,
+            _ => Self::Refused,
+        }
+    }
+
+    /// Whether the failure may pass by itself.
+    #[must_use]
+    pub fn is_transient(self) -> bool {
+        self != Self::Refused
+    }
+
+    /// Whether a write may have been stored all the same.
+    #[must_use]
+    pub fn may_have_taken_effect(self) -> bool {
+        match self {
+            Self::Refused | Self::Throttled => false,
+            Self::Interrupted | Self::Unavailable => true,
+        }
+    }
+}
+
+/// Why a request got no response. The text appears in logs and conditions.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NoResponse {
+    #[error("API server {url} is slow: no response within {} s", limit.as_secs())]
+    Timeout { url: String, limit: Duration },
+    #[error(
+        "failed over from API server {url} while the request was waiting; the next request goes to \
+         another server"
+    )]
+    Abandoned { url: String },
+    #[error("API server {url} stopped responding while the request was waiting; reconnecting")]
+    Reconnecting { url: String },
+}
+
+/// The pauses between the attempts of a request that is never given up.
+#[must_use]
+pub fn pauses() -> Pauses {
+    Pauses::doubling(Duration::from_millis(250), MAX_PAUSE)
+}
 
 /// Whether a request failed because the API server took too long or shed load.
 #[must_use]
@@ -30,8 +98,7 @@ pub fn is_slow(error: &kube::Error) -> bool {
 
 /// Whether a request may have been executed although it got no complete response: the server closed
 /// the connection, or this client stopped waiting.
-#[must_use]
-pub fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
+fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
     if error.is::<NoResponse>() {
         return true;
     }
@@ -69,7 +136,7 @@ pub fn lacks_permission(error: &kube::Error) -> bool {
 /// left alone for half of the time, and they double while polls fail.
 pub struct Pace {
     interval: Duration,
-    pause: Duration,
+    after_failures: Pauses,
     poll_started: Instant,
 }
 
@@ -77,40 +144,39 @@ impl Pace {
     /// `interval` is the pause while the API responds promptly. The first poll starts now.
     #[must_use]
     pub fn new(interval: Duration) -> Self {
-        Self { interval, pause: interval, poll_started: clock::instant() }
+        let after_failures = Pauses::doubling(interval * 2, MAX_PAUSE);
+        Self { interval, after_failures, poll_started: clock::instant() }
     }
 
     /// Pauses after a poll that succeeded.
     pub async fn wait(&mut self) {
+        self.after_failures.reset();
         self.wait_at_least(self.interval).await;
     }
 
     /// Pauses after a poll that may have failed.
     pub async fn wait_after<T, E>(&mut self, result: &Result<T, E>) {
-        self.wait_at_least(if result.is_ok() { self.interval } else { self.pause * 2 }).await;
+        if result.is_ok() {
+            return self.wait().await;
+        }
+        let pause = self.after_failures.next_pause();
+        self.wait_at_least(pause).await;
     }
 
     async fn wait_at_least(&mut self, least: Duration) {
-        self.pause = self.poll_started.elapsed().max(least).min(MAX_PAUSE);
-        clock::sleep(self.pause).await;
+        let pause = self.poll_started.elapsed().max(least).min(MAX_PAUSE);
+        clock::sleep(pause).await;
         self.poll_started = clock::instant();
     }
 }
 
 /// The backoff of watches: it starts at 200 ms and doubles up to 5 s. All watches of a controller
 /// share one, so the cap bounds the delay after an API server recovers.
-pub struct WatchBackoff(ExponentialBackoff);
+pub struct WatchBackoff(Pauses);
 
 impl Default for WatchBackoff {
     fn default() -> Self {
-        Self(ExponentialBackoff {
-            initial_interval: Duration::from_millis(200),
-            current_interval: Duration::from_millis(200),
-            multiplier: 2.0,
-            max_interval: MAX_PAUSE,
-            max_elapsed_time: None,
-            ..ExponentialBackoff::default()
-        })
+        Self(Pauses::doubling(Duration::from_millis(200), MAX_PAUSE).with_jitter())
     }
 }
 
@@ -118,7 +184,7 @@ impl Iterator for WatchBackoff {
     type Item = Duration;
 
     fn next(&mut self) -> Option<Duration> {
-        self.0.next_backoff()
+        Some(self.0.next_pause())
     }
 }
 
@@ -138,6 +204,21 @@ mod tests {
         assert!(is_response_lost(&kube::Error::Service(abandoned.into())));
     }
 
+    #[test]
+    fn responses_are_classified() {
+        for (code, message, expected) in [
+            (403, "forbidden", ApiFailure::Refused),
+            (400, "denied: etcdserver: leader changed", ApiFailure::Refused),
+            (429, "storage is (re)initializing", ApiFailure::Throttled),
+            (500, "etcdserver: leader changed", ApiFailure::Interrupted),
+            (500, "code = Unknown desc = raft proposal dropped", ApiFailure::Interrupted),
+            (500, "etcdserver: request timed out", ApiFailure::Unavailable),
+            (500, "failed calling webhook", ApiFailure::Unavailable),
+        ] {
+            assert_eq!(ApiFailure::of_response(code, message), expected, "{message}");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn polls_back_off_while_the_api_is_slow_or_fails_and_no_longer() {
         let mut pace = Pace::new(Duration::from_secs(1));
@@ -154,8 +235,9 @@ mod tests {
             (0, ok, 1),
         ] {
             clock::sleep(Duration::from_secs(takes)).await;
+            let polled = clock::instant();
             pace.wait_after(&result).await;
-            assert_eq!(pace.pause.as_secs(), pause, "{takes} s, {result:?}");
+            assert_eq!(polled.elapsed().as_secs(), pause, "{takes} s, {result:?}");
         }
     }
 }

@@ -1,9 +1,11 @@
-//! The etcd client. Each client talks to one endpoint, and each call has a timeout.
+//! The etcd client. Each client talks to one endpoint, and each call has a timeout. Within it,
+//! `retry.rs` repeats what is safe to repeat after an election.
 
 mod changes;
 mod kv;
 mod maintenance;
 mod membership;
+mod retry;
 mod status;
 mod transport;
 
@@ -115,12 +117,15 @@ impl EtcdClient {
     /// When the password is wrong, or there is no quorum.
     pub async fn log_in(self, name: &str, password: &str) -> Result<Self, EtcdError> {
         let request = AuthenticateRequest { name: name.into(), password: password.into() };
-        let call =
-            rpc::unary(self.channel.clone(), "/etcdserverpb.Auth/Authenticate", request, None);
-        let response: AuthenticateResponse = self.call("Authenticate", CALL_TIMEOUT, call).await?;
-        let options = Some(ConnectOptions::new().with_user(name, password));
-        let client = Client::from_channel(AnyChannel::Tonic(self.channel.clone()), options);
-        let client = self.call("Authenticate", CALL_TIMEOUT, client).await?;
+        let path = "/etcdserverpb.Auth/Authenticate";
+        let authenticate = || rpc::unary(self.channel.clone(), path, request.clone(), None);
+        let response: AuthenticateResponse =
+            self.idempotent_write("Authenticate", CALL_TIMEOUT, authenticate).await?;
+        let connect = || {
+            let options = ConnectOptions::new().with_user(name, password);
+            Client::from_channel(AnyChannel::Tonic(self.channel.clone()), Some(options))
+        };
+        let client = self.idempotent_write("Authenticate", CALL_TIMEOUT, connect).await?;
         Ok(Self { client, token: response.token.parse().ok(), ..self })
     }
 
@@ -128,26 +133,6 @@ impl EtcdClient {
     #[must_use]
     pub fn endpoint(&self) -> &str {
         &self.endpoint
-    }
-
-    /// Applies the timeout to a call and classifies its error. All calls go through here.
-    async fn call<T, E: Into<CallError>>(
-        &self,
-        call: &'static str,
-        timeout: Duration,
-        future: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, EtcdError> {
-        let (kind, message) = match tokio::time::timeout(timeout, future).await {
-            Ok(Ok(value)) => return Ok(value),
-            Ok(Err(error)) => {
-                let error = error.into();
-                (error.kind, error.message)
-            }
-            Err(_) => {
-                (ErrorKind::Timeout, format!("no response within {} ms", timeout.as_millis()))
-            }
-        };
-        Err(EtcdError::Call { endpoint: self.endpoint.clone(), call, kind, message })
     }
 }
 

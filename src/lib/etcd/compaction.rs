@@ -34,10 +34,7 @@ pub async fn current_revision(
 async fn linearizable_revision(voter: &dyn Endpoint, timeout: Duration) -> Result<i64, EtcdError> {
     // This read is linearizable, so it returns once the voter has applied all committed entries.
     // etcd 3.4 responds at once, so there a repair may have to be repeated.
-    match voter.member_list(timeout).await {
-        Err(error) if error.is_leader_change() => voter.member_list(timeout).await?,
-        result => result?,
-    };
+    voter.member_list(timeout).await?;
     let status = voter.status(timeout).await?;
     Ok(status.revision)
 }

@@ -58,6 +58,8 @@ impl EtcdError {
             | ErrorKind::NotLearner
             | ErrorKind::NotLeader
             | ErrorKind::NoLeader
+            | ErrorKind::LeaderChanged
+            | ErrorKind::ProposalDropped
             | ErrorKind::MemberNotFound
             | ErrorKind::Timeout
             | ErrorKind::Unreachable => true,
@@ -73,12 +75,6 @@ impl EtcdError {
     pub fn is_distrust(&self) -> bool {
         let text = self.to_string();
         TLS_FAILURES.iter().any(|failure| text.contains(failure))
-    }
-
-    /// Whether a linearizable read failed because a new leader was elected while it waited.
-    #[must_use]
-    pub fn is_leader_change(&self) -> bool {
-        self.to_string().contains("etcdserver: leader changed")
     }
 
     /// Whether etcd rejected a downgrade request because of its current state: another client has
@@ -122,6 +118,10 @@ pub enum ErrorKind {
     NotLeader,
     /// There is no leader at the moment.
     NoLeader,
+    /// A new leader was elected while the call waited.
+    LeaderChanged,
+    /// Raft refused a write, as it does while the leadership moves. Nothing was applied.
+    ProposalDropped,
     /// A learner cannot serve this call.
     LearnerCannotServe,
     /// The revision was compacted already.
@@ -133,6 +133,9 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
+    /// The errors that an election causes in a cluster that keeps its quorum.
+    pub const OF_ELECTIONS: [Self; 2] = [Self::LeaderChanged, Self::ProposalDropped];
+
     /// The value of the metric label.
     #[must_use]
     pub fn as_str(self) -> &'static str {
@@ -140,10 +143,9 @@ impl ErrorKind {
     }
 }
 
-/// Classifies a gRPC status.
+/// Classifies one of etcd's own messages, which an API server also passes on to its clients.
 #[must_use]
-pub fn classify(status: &Status) -> ErrorKind {
-    let text = status.message();
+pub fn classify_message(text: &str) -> Option<ErrorKind> {
     let table = [
         ("member not found", ErrorKind::MemberNotFound),
         ("Peer URLs already exists", ErrorKind::PeerUrlExists),
@@ -154,14 +156,23 @@ pub fn classify(status: &Status) -> ErrorKind {
         ("too many learner members", ErrorKind::TooManyLearners),
         ("not leader", ErrorKind::NotLeader),
         ("no leader", ErrorKind::NoLeader),
+        ("etcdserver: leader changed", ErrorKind::LeaderChanged),
+        ("raft proposal dropped", ErrorKind::ProposalDropped),
         ("rpc not supported for learner", ErrorKind::LearnerCannotServe),
         ("required revision has been compacted", ErrorKind::Compacted),
         ("request timed out", ErrorKind::Timeout),
         ("user name is empty", ErrorKind::Denied),
         ("authentication failed", ErrorKind::Denied),
     ];
-    if let Some((_, kind)) = table.iter().find(|(needle, _)| text.contains(needle)) {
-        return *kind;
+    table.into_iter().find(|(needle, _)| text.contains(needle)).map(|(_, kind)| kind)
+}
+
+/// Classifies a gRPC status.
+#[must_use]
+pub fn classify(status: &Status) -> ErrorKind {
+    let text = status.message();
+    if let Some(kind) = classify_message(text) {
+        return kind;
     }
     match status.code() {
         Code::DeadlineExceeded | Code::Cancelled => ErrorKind::Timeout,

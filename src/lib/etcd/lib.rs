@@ -3,7 +3,7 @@
 //!
 //! | Subject | Modules |
 //! |---|---|
-//! | Calls to a running etcd | `client`, `compaction`, `rpc`, `http`, `peer`, `error`; `dial`, which tests replace |
+//! | Calls to a running etcd | `client`, `compaction`, `rpc`, `http`, `peer`, `error`, `pauses`; `dial`, which tests replace |
 //! | What etcd reports | `metrics`, `log` (its output) |
 //! | Its files | `wal`, `db`, `snapshot` |
 //! | Conclusions from its data | `damage`, `overlap`, `usage` |
@@ -19,6 +19,7 @@ pub mod log;
 mod member;
 pub mod metrics;
 pub mod overlap;
+pub mod pauses;
 pub mod peer;
 pub mod rpc;
 pub mod snapshot;

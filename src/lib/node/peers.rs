@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::{EtcdClient, Member, Members, Tls};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_types::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId, quorum_of};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -129,10 +129,6 @@ pub async fn member_list(
     expected: &ExpectedCluster,
     timeout: Duration,
 ) -> Result<Members, MemberListError> {
-    let tls = client_tls(pki)?;
-    if endpoints.is_empty() {
-        return Err(MemberListError::NoEndpoint);
-    }
     let own = expected.clone();
     let query = move |client: EtcdClient| async move {
         tokio::select! {
@@ -142,6 +138,41 @@ pub async fn member_list(
             }
         }
     };
+    first_list(pki, endpoints, expected, query).await
+}
+
+/// Like [`member_list`], but if enough members run to elect a leader, they get `timeout` to do so.
+///
+/// # Errors
+/// When no endpoint gives an acceptable list.
+pub async fn member_list_after_election(
+    pki: &Path,
+    endpoints: &[String],
+    expected: &ExpectedCluster,
+    timeout: Duration,
+) -> Result<Members, MemberListError> {
+    let list = member_list(pki, endpoints, expected, timeout).await;
+    let Err(MemberListError::AllFailed(errors)) = &list else { return list };
+    let leaderless = errors.iter().filter(|error| matches!(error, EndpointError::NoLeader(_)));
+    if leaderless.count() < quorum_of(endpoints.len()) {
+        return list;
+    }
+    let own = expected.clone();
+    let query = move |client: EtcdClient| async move { checked_list(&client, &own, timeout).await };
+    // "No leader" says more than this query's timeout would.
+    first_list(pki, endpoints, expected, query).await.or(list)
+}
+
+async fn first_list<F: Future<Output = Result<Members, EndpointError>> + Send>(
+    pki: &Path,
+    endpoints: &[String],
+    expected: &ExpectedCluster,
+    query: impl FnOnce(EtcdClient) -> F + Clone + Send + 'static,
+) -> Result<Members, MemberListError> {
+    let tls = client_tls(pki)?;
+    if endpoints.is_empty() {
+        return Err(MemberListError::NoEndpoint);
+    }
     let is_listed =
         |list: &Members| expected.member.is_none_or(|own| list.members.iter().any(|m| m.id == own));
     let mut responses = Responses::request(endpoints, &tls, query);

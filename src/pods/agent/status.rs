@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus};
-use etcd_operator_client::clock;
+use etcd_operator_client::{clock, retry};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Resource as _, ResourceExt as _};
 use serde_json::{Value, json};
@@ -13,9 +13,6 @@ use tokio::sync::watch;
 
 /// The owner of the fields in server-side apply.
 const FIELD_MANAGER: &str = "etcd-operator-agent";
-/// The backoff after a failed write.
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// How often a status is sent again while the CRD lacks some of its fields. Nothing else shows that
 /// the CRD was updated.
 const SCHEMA_RECHECK: Duration = Duration::from_secs(15);
@@ -32,7 +29,8 @@ pub(crate) async fn write(
     // The status that was sent last, and the API server's response.
     let mut last: Option<(EtcdMemberStatus, EtcdMember)> = None;
     let mut undeclared = BTreeSet::new();
-    let mut backoff = MIN_BACKOFF;
+    let mut pauses = retry::pauses();
+    let mut has_failed_before = false;
     loop {
         let status = statuses.borrow_and_update().clone();
         let member = Arc::clone(&members.borrow_and_update());
@@ -43,7 +41,6 @@ pub(crate) async fn write(
             match apply(&api, &member, &status, &mut undeclared).await {
                 Ok(response) => {
                     // A failed write may have been stored, and would look like another client's.
-                    let has_failed_before = backoff > MIN_BACKOFF;
                     if !has_failed_before
                         && last.is_some_and(|(_, own)| is_overwritten(&own, &member))
                     {
@@ -55,7 +52,8 @@ pub(crate) async fn write(
                         clock::sleep(CONFLICT_PAUSE).await;
                     }
                     last = Some((status, response));
-                    backoff = MIN_BACKOFF;
+                    pauses.reset();
+                    has_failed_before = false;
                 }
                 Err(kube::Error::Api(error)) if error.code == 404 => {
                     tracing::debug!(
@@ -66,8 +64,8 @@ pub(crate) async fn write(
                 Err(error) => {
                     let member = member.name_any();
                     tracing::warn!(%error, %member, "failed to write the status; retrying");
-                    retry = Some(backoff);
-                    backoff = (backoff * 2).min(MAX_BACKOFF);
+                    retry = Some(pauses.next_pause());
+                    has_failed_before = true;
                 }
             }
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus};
-use etcd_operator_client::{ApiServers, clock, list, watch_config};
+use etcd_operator_client::{ApiServers, clock, list, retry, watch_config};
 use futures::StreamExt as _;
 use kube::runtime::watcher::{Event, watcher};
 use kube::{Api, ResourceExt as _};
@@ -21,9 +21,6 @@ use crate::error::AgentError;
 use crate::reconcile::{Reconciler, check_mounts};
 use crate::status;
 
-/// The backoff after a failed list or watch.
-const MIN_BACKOFF: Duration = Duration::from_millis(250);
-const MAX_BACKOFF: Duration = Duration::from_secs(5);
 const FILE_POLL: Duration = Duration::from_millis(100);
 
 /// Runs until a worker reports a fatal error.
@@ -45,7 +42,7 @@ pub(crate) async fn run(agent: Arc<Agent>, servers: ApiServers) -> AgentError {
 
 async fn watch_members(mut workers: Workers, servers: &ApiServers) -> Infallible {
     let api = workers.api.clone();
-    let mut backoff = MIN_BACKOFF;
+    let mut pauses = retry::pauses();
     loop {
         let mut listed = Vec::new();
         let mut events = std::pin::pin!(watcher(list::guarded(&api), watch_config()));
@@ -58,7 +55,7 @@ async fn watch_members(mut workers: Workers, servers: &ApiServers) -> Infallible
                 Ok(Event::InitDone) => {
                     workers.replace_all(std::mem::take(&mut listed));
                     workers.connection.send_replace(Connection::Established);
-                    backoff = MIN_BACKOFF;
+                    pauses.reset();
                 }
                 Ok(Event::Apply(member)) => match member.0 {
                     Ok(member) => workers.update(member),
@@ -84,8 +81,7 @@ async fn watch_members(mut workers: Workers, servers: &ApiServers) -> Infallible
         }
         // A new watcher starts with a list, whose success shows that the API is back.
         workers.connection.send_replace(Connection::Lost);
-        clock::sleep(backoff).await;
-        backoff = (backoff * 2).min(MAX_BACKOFF);
+        clock::sleep(pauses.next_pause()).await;
     }
 }
 

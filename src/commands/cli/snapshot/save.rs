@@ -28,8 +28,6 @@ use crate::etcdctl::EtcdctlFlags;
 
 /// Effectively no limit; the user can interrupt it.
 const TIMEOUT: Duration = Duration::from_secs(86_400);
-/// A member that is down delays the end of a recorder by this long.
-const LAST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
 pub(super) struct Save {
@@ -149,8 +147,7 @@ impl Save {
         shutdown_signal().await;
         let flush = async {
             let members = self.connect().await.ok()?;
-            let answers =
-                join_all(members.iter().map(|etcd| etcd.revision(LAST_READ_TIMEOUT))).await;
+            let answers = join_all(members.iter().map(|etcd| etcd.revision(CALL_TIMEOUT))).await;
             let current = answers.into_iter().flatten().map(|(_, revision)| revision).max()?;
             last_stored.wait_for(|stored| *stored >= current).await.ok()?;
             Some(current)

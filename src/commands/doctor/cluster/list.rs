@@ -4,6 +4,7 @@
 //! error decides between "no quorum" and "our credentials are rejected", which need different advice.
 
 use std::cell::RefCell;
+use std::time::Duration;
 
 use etcd_operator_etcd::client::Members;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
@@ -17,12 +18,17 @@ use crate::sample::Watched;
 impl Cluster {
     /// The first list that a member with a quorum returns. `known` is the number of members that were
     /// discovered. The error is a rejection if there is one, and otherwise the first to arrive.
-    pub(super) async fn list(&self, urls: &[String], known: usize) -> Result<Members, EtcdError> {
+    pub(super) async fn list(
+        &self,
+        urls: &[String],
+        known: usize,
+        timeout: Duration,
+    ) -> Result<Members, EtcdError> {
         let reported = RefCell::new(None::<EtcdError>);
         let ask = async |url: &String| {
             // The first URL is the one that the user means, so its list may have any size.
             let expected_size = (known > 0 && urls.first() != Some(url)).then_some(known);
-            self.list_at(url, expected_size).await.map_err(|error| {
+            self.list_at(url, expected_size, timeout).await.map_err(|error| {
                 let is_about_credentials =
                     is_rejection(&error) || error.kind() == ErrorKind::Denied;
                 if is_about_credentials || reported.borrow().is_none() {
@@ -40,16 +46,21 @@ impl Cluster {
         Err(reported.take().unwrap_or_else(|| EtcdError::Config { endpoint: "etcd".into(), why }))
     }
 
-    async fn list_at(&self, url: &str, expected_size: Option<usize>) -> Result<Members, EtcdError> {
+    async fn list_at(
+        &self,
+        url: &str,
+        expected_size: Option<usize>,
+        timeout: Duration,
+    ) -> Result<Members, EtcdError> {
         let client = self.client(url).await?;
         // etcd 3.4 lists its members without a quorum, so a read comes first. A denied read also
         // proves the quorum, because etcd checks permissions afterwards.
-        if let Err(error) = client.revision(self.access.timeout).await
+        if let Err(error) = client.revision(timeout).await
             && error.kind() != ErrorKind::Denied
         {
             return Err(error);
         }
-        let list = client.member_list(self.access.timeout).await?;
+        let list = client.member_list(timeout).await?;
         if self.id.is_some_and(|id| id != list.cluster_id) {
             return Err(wrong_cluster(url, format!("it belongs to cluster {}", list.cluster_id)));
         }

@@ -22,8 +22,9 @@ use crate::local::{Local, Machine};
 use crate::peers::{self, Peer, Target};
 use crate::sample::{self, Watched};
 
-/// How many rounds of calls an observation makes while the members may be electing a leader.
-const MAX_ROUNDS: u32 = 3;
+/// How many more of the command's timeouts a majority gets to elect a leader. The default of 2 s
+/// is too short for that: etcd takes up to 2 s to notice that its leader is dead.
+const TIMEOUTS_FOR_ELECTION: u32 = 2;
 
 /// The client URLs that were tried, and their results.
 struct Attempts<'a> {
@@ -48,22 +49,21 @@ impl Cluster {
             })
         });
         let urls = self.urls_to_try(&known, machine);
-        let mut round: u32 = 1;
-        // The samples are repeated with the read, because they too may be from an election.
-        let (mut list, watched, mut failures, peers) = loop {
-            let (list, (watched, failures), peers) = tokio::join!(
-                self.list(&urls, known.members.len()),
-                self.watch(&urls, window.clone()),
-                self.ask_peers(local, &known.members)
-            );
-            let may_be_electing = list
-                .as_ref()
-                .is_err_and(|error| self.may_be_electing(error, &watched, &known.members));
-            if !may_be_electing || round == MAX_ROUNDS {
-                break (list, watched, failures, peers);
-            }
-            round += 1;
-        };
+        let size = known.members.len();
+        let (mut list, (mut watched, mut failures), peers) = tokio::join!(
+            self.list(&urls, size, self.access.timeout),
+            self.watch(&urls, window.clone()),
+            self.ask_peers(local, &known.members)
+        );
+        if list.as_ref().is_err_and(|error| self.may_be_electing(error, &watched, &known.members)) {
+            let timeout = self.access.timeout.saturating_mul(TIMEOUTS_FOR_ELECTION);
+            // The first samples may still name the dead leader.
+            (list, (watched, failures)) =
+                tokio::join!(self.list(&urls, size, timeout), self.watch(&urls, window));
+        }
+        if list.is_ok() {
+            join_all(watched.iter_mut().map(|member| self.wait_for_leader(member))).await;
+        }
 
         let mut facts = Facts { now: clock::now(), cluster: self.id, ..Facts::default() };
         facts.contacts = self.contacts(&watched, &failures, machine).await;
@@ -98,7 +98,7 @@ impl Cluster {
         facts
     }
 
-    /// Whether an election may have failed the read: enough members for a quorum have responded.
+    /// Whether an election may outlast the read: enough members for a quorum have responded.
     fn may_be_electing(
         &self,
         error: &EtcdError,

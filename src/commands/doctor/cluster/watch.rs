@@ -62,6 +62,18 @@ impl Cluster {
         (watched, failures)
     }
 
+    /// Replaces a last status that was read during an election, in which a healthy member has no
+    /// leader. A member that is cut off from the quorum keeps its status.
+    pub(super) async fn wait_for_leader(&self, member: &mut Watched) {
+        if member.last.status.leader.is_none()
+            && let Ok(client) = self.client(&member.url).await
+            && let Ok(status) = client.status_with_leader(self.access.timeout).await
+            && status.member_id == member.id()
+        {
+            member.last.status = status;
+        }
+    }
+
     async fn sample(&self, url: &str) -> Result<Sample, EtcdError> {
         let client = self.client(url).await?;
         let (status, page) =

@@ -8,6 +8,7 @@ use etcd_operator_api::cluster::{
     default_version,
 };
 use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_client::retry::ApiFailure;
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
@@ -292,13 +293,14 @@ fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
 }
 
 fn api_error(error: kube::Error) -> PivotError {
+    let is_transient = ApiFailure::of(&error).is_transient();
     match error {
         kube::Error::Api(status) if status.code == 404 => PivotError::Refused(format!(
             "{}; install the operator first (etcd-operator install)",
             status.message
         )),
-        // These statuses say nothing about the request itself.
-        kube::Error::Api(status) if [401, 429].contains(&status.code) || status.code >= 500 => {
+        // Rejected credentials (401) say nothing about the pivot either.
+        kube::Error::Api(status) if is_transient || status.code == 401 => {
             PivotError::Api(status.message)
         }
         kube::Error::Api(status) => PivotError::Refused(status.message),

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_operator_client::ApiServers;
+use etcd_operator_client::retry::ApiFailure;
 use etcd_operator_command::api_error::is_of_webhook;
 use etcd_operator_command::output::errln;
 use etcd_operator_command::progress::Follower;
@@ -81,7 +82,8 @@ impl<'a> Temporary<'a> {
     async fn create(&self) -> Result<(), KubectlError> {
         self.may_exist.store(true, Ordering::Relaxed);
         let created = self.api.create(&PostParams::default(), &self.manifest).await;
-        let is_refused = matches!(&created, Err(kube::Error::Api(status)) if status.code < 500);
+        let is_refused =
+            created.as_ref().is_err_and(|error| !ApiFailure::of(error).may_have_taken_effect());
         self.may_exist.store(!is_refused, Ordering::Relaxed);
         match created {
             Err(error) if is_of_webhook(&error) => {

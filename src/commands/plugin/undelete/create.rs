@@ -6,6 +6,7 @@
 
 use std::collections::{HashMap, HashSet};
 
+use etcd_operator_client::retry::ApiFailure;
 use etcd_operator_command::output::say;
 use etcd_operator_undo::json::{items, remove, set, text};
 use etcd_operator_undo::object::{JOB, is_deleted_with_claim, is_terminating, owners};
@@ -34,12 +35,13 @@ impl Failure {
     /// or a ResourceQuota has no status yet.
     pub(super) fn is_transient(&self) -> bool {
         match self {
-            Self::Api(kube::Error::Api(status)) => {
-                [404, 409, 429].contains(&status.code)
-                    || status.code >= 500
-                    || status.message.contains("status unknown for quota")
+            Self::Api(kube::Error::Api(status))
+                if [404, 409].contains(&status.code)
+                    || status.message.contains("status unknown for quota") =>
+            {
+                true
             }
-            Self::Api(_) => true,
+            Self::Api(error) => ApiFailure::of(error).is_transient(),
             Self::NoOwner(_) | Self::NoVolume(_) => false,
         }
     }
@@ -191,7 +193,7 @@ impl<'a> Creator<'a> {
         set_owners: SetOwners,
     ) -> kube::Result<Value> {
         let result = self.create(object, &mut new).await;
-        if result.as_ref().is_err_and(may_have_taken_effect) {
+        if result.as_ref().is_err_and(|error| ApiFailure::of(error).may_have_taken_effect()) {
             self.uncertain.insert(object.uid());
             // Look at once, because no round follows one in which nothing has come back.
             if let Ok(Some(live)) = self.get_surviving(&object.path()).await
@@ -367,11 +369,6 @@ impl<'a> Creator<'a> {
         self.owners.extend(uid.clone().map(|uid| (past.to_owned(), uid)));
         Ok(uid)
     }
-}
-
-/// Only a client error (4xx) proves that the API server has stored nothing.
-fn may_have_taken_effect(error: &kube::Error) -> bool {
-    !matches!(error, kube::Error::Api(status) if status.code < 500)
 }
 
 #[cfg(test)]

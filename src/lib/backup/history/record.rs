@@ -7,6 +7,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::CALL_TIMEOUT;
+use etcd_operator_etcd::pauses::Pauses;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -60,7 +61,7 @@ impl Recorder<'_> {
     /// Opens one watch after the other.
     async fn keep_watching(&self, recorded: &Recorded) -> Infallible {
         let mut position = Position::start_of(recorded.tag());
-        let mut pause = RETRY_INTERVAL;
+        let mut pauses = Pauses::doubling(RETRY_INTERVAL, LONGEST_RETRY);
         loop {
             let before = position.time;
             let Err(error) = self.watch(recorded, &mut position).await;
@@ -69,8 +70,10 @@ impl Recorder<'_> {
             // revisions again.
             let is_repeated =
                 position.time == before && error.reason() != FailureReason::SourceUnavailable;
-            pause = if is_repeated { LONGEST_RETRY.min(pause * 2) } else { RETRY_INTERVAL };
-            sleep(pause).await;
+            if !is_repeated {
+                pauses.reset();
+            }
+            sleep(pauses.next_pause()).await;
         }
     }
 

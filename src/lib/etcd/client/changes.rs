@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use etcd_client::GetOptions;
 use etcd_operator_types::ClusterId;
 use futures::{StreamExt as _, stream};
 use prost::Message;
@@ -99,8 +100,7 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection, or no response within `timeout`.
     pub async fn revision(&self, timeout: Duration) -> Result<(ClusterId, i64), EtcdError> {
-        let mut client = self.client.clone();
-        let read = self.call("Range", timeout, client.get("etcd-operator/", None)).await?;
+        let read = self.range(b"etcd-operator/", GetOptions::new(), timeout).await?;
         Ok(read.header().map_or((ClusterId(0), 0), |header| {
             (ClusterId(header.cluster_id()), header.revision())
         }))
@@ -115,9 +115,9 @@ impl EtcdClient {
         lease: i64,
         timeout: Duration,
     ) -> Result<Option<i64>, EtcdError> {
-        let mut client = self.client.clone();
-        let found = self.call("LeaseTimeToLive", timeout, client.lease_time_to_live(lease, None));
-        Ok(Some(found.await?.granted_ttl()).filter(|ttl| *ttl > 0))
+        let look_up = || async { self.client.lease_client().time_to_live(lease, None).await };
+        let found = self.read("LeaseTimeToLive", timeout, look_up).await?;
+        Ok(Some(found.granted_ttl()).filter(|ttl| *ttl > 0))
     }
 
     /// Watches all keys from this revision on. The watch ends if the member has no leader.
@@ -139,7 +139,7 @@ impl EtcdClient {
             let path = http::uri::PathAndQuery::from_static("/etcdserverpb.Watch/Watch");
             grpc.streaming(request, path, tonic_prost::ProstCodec::default()).await
         };
-        let responses = self.call("Watch", CALL_TIMEOUT, open).await?.into_inner();
+        let responses = self.once("Watch", CALL_TIMEOUT, open).await?.into_inner();
         let endpoint = self.endpoint.clone();
         let received = VecDeque::new();
         Ok(Changes { endpoint, responses, received, is_fragment: false })

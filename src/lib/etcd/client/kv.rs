@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_client::{GetOptions, WatchOptions};
+use etcd_client::{GetOptions, GetResponse, WatchOptions};
 use etcd_operator_types::ClusterId;
 
 use super::{CALL_TIMEOUT, EtcdClient};
@@ -24,14 +24,11 @@ impl EtcdClient {
     /// When one of the three calls fails, or the value read differs from the value written.
     pub async fn write_and_read(&self, token: &str) -> Result<(), EtcdError> {
         let key = format!("{PROBE_KEY_PREFIX}{token}");
-        let mut client = self.client.clone();
-        self.call("Put", CALL_TIMEOUT, client.put(key.clone(), token, None)).await?;
-        let read = self
-            .call("Range", CALL_TIMEOUT, client.get(key.clone(), Some(GetOptions::new())))
-            .await?;
-        let same = read.kvs().first().is_some_and(|kv| kv.value() == token.as_bytes());
-        self.call("DeleteRange", CALL_TIMEOUT, client.delete(key, None)).await?;
-        if same {
+        self.put(&key, token.into(), CALL_TIMEOUT).await?;
+        let (_, value) = self.get(&key, CALL_TIMEOUT).await?;
+        let delete = || async { self.client.kv_client().delete(key.as_str(), None).await };
+        self.write("DeleteRange", CALL_TIMEOUT, delete).await?;
+        if value.as_deref() == Some(token.as_bytes()) {
             return Ok(());
         }
         Err(EtcdError::Call {
@@ -53,8 +50,7 @@ impl EtcdClient {
         key: &str,
         timeout: Duration,
     ) -> Result<(ClusterId, Option<Vec<u8>>), EtcdError> {
-        let mut client = self.client.clone();
-        let read = self.call("Range", timeout, client.get(key, None)).await?;
+        let read = self.range(key.as_bytes(), GetOptions::new(), timeout).await?;
         let cluster = ClusterId(read.header().map_or(0, etcd_client::ResponseHeader::cluster_id));
         Ok((cluster, read.kvs().first().map(|kv| kv.value().to_vec())))
     }
@@ -64,14 +60,13 @@ impl EtcdClient {
     /// # Errors
     /// As for [`Self::get`], and when the revision is compacted or in the future.
     pub async fn keys(&self, revision: i64, timeout: Duration) -> Result<Keys, EtcdError> {
-        let mut client = self.client.kv_client().max_decoding_message_size(usize::MAX);
         let mut all = Keys { revision, ..Keys::default() };
         let mut from = vec![0];
         let mut page = *PAGE_KEYS.start();
         loop {
             let options =
                 GetOptions::new().with_from_key().with_revision(revision).with_limit(page);
-            let read = self.call("Range", timeout, client.get(from, Some(options))).await?;
+            let read = self.range(&from, options, timeout).await?;
             let mut bytes = 1;
             for kv in read.kvs() {
                 all.add(kv.key(), kv.mod_revision(), kv.value());
@@ -94,9 +89,8 @@ impl EtcdClient {
         revision: i64,
         timeout: Duration,
     ) -> Result<Vec<(Vec<u8>, Vec<u8>)>, EtcdError> {
-        let mut client = self.client.kv_client().max_decoding_message_size(usize::MAX);
         let options = GetOptions::new().with_prefix().with_revision(revision);
-        let read = self.call("Range", timeout, client.get(prefix, Some(options))).await?;
+        let read = self.range(prefix.as_bytes(), options, timeout).await?;
         Ok(read.kvs().iter().map(|kv| (kv.key().to_vec(), kv.value().to_vec())).collect())
     }
 
@@ -105,9 +99,8 @@ impl EtcdClient {
     /// # Errors
     /// As for [`Self::get`].
     pub async fn values(&self, prefix: &str, timeout: Duration) -> Result<Vec<Vec<u8>>, EtcdError> {
-        let mut client = self.client.clone();
         let options = GetOptions::new().with_prefix().with_serializable().with_limit(100);
-        let read = self.call("Range", timeout, client.get(prefix, Some(options))).await?;
+        let read = self.range(prefix.as_bytes(), options, timeout).await?;
         Ok(read.kvs().iter().map(|kv| kv.value().to_vec()).collect())
     }
 
@@ -116,10 +109,21 @@ impl EtcdClient {
     /// # Errors
     /// As for [`Self::keys`].
     pub async fn count(&self, revision: i64, timeout: Duration) -> Result<i64, EtcdError> {
-        let mut client = self.client.clone();
         let options = GetOptions::new().with_all_keys().with_count_only().with_serializable();
-        let read = client.get("", Some(options.with_revision(revision)));
-        Ok(self.call("Range", timeout, read).await?.count())
+        Ok(self.range(&[], options.with_revision(revision), timeout).await?.count())
+    }
+
+    pub(super) async fn range(
+        &self,
+        key: &[u8],
+        options: GetOptions,
+        timeout: Duration,
+    ) -> Result<GetResponse, EtcdError> {
+        let range = || async {
+            let mut client = self.client.kv_client().max_decoding_message_size(usize::MAX);
+            client.get(key, Some(options.clone())).await
+        };
+        self.read("Range", timeout, range).await
     }
 
     /// Checks that etcd accepts writes without touching a key: it grants a lease, which expires.
@@ -127,8 +131,8 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, or an alarm is raised.
     pub async fn accepts_writes(&self) -> Result<(), EtcdError> {
-        let mut client = self.client.clone();
-        self.call("LeaseGrant", CALL_TIMEOUT, client.lease_grant(1, None)).await.map(drop)
+        let grant = || async { self.client.lease_client().grant(1, None).await };
+        self.idempotent_write("LeaseGrant", CALL_TIMEOUT, grant).await.map(drop)
     }
 
     /// Writes a key.
@@ -136,8 +140,8 @@ impl EtcdClient {
     /// # Errors
     /// As for [`Self::get`]. After `Timeout` the key may have been written.
     pub async fn put(&self, key: &str, value: Vec<u8>, timeout: Duration) -> Result<(), EtcdError> {
-        let mut client = self.client.clone();
-        self.call("Put", timeout, client.put(key, value, None)).await.map(drop)
+        let put = || async { self.client.kv_client().put(key, value.clone(), None).await };
+        self.write("Put", timeout, put).await.map(drop)
     }
 
     /// Opens a watch that lasts until the handle is dropped. An open stream prolongs the member's
@@ -149,7 +153,7 @@ impl EtcdClient {
         let mut client = self.client.clone();
         let key = format!("{PROBE_KEY_PREFIX}drain");
         let stream =
-            self.call("Watch", CALL_TIMEOUT, client.watch(key, Some(WatchOptions::new()))).await?;
+            self.once("Watch", CALL_TIMEOUT, client.watch(key, Some(WatchOptions::new()))).await?;
         Ok(HeldWatch::new(stream))
     }
 }

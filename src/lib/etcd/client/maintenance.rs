@@ -39,7 +39,8 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection or no response.
     pub async fn disarm_corrupt(&self, member: MemberId) -> Result<(), EtcdError> {
-        self.disarm(AlarmType::Corrupt, member).await
+        // A second request could clear an alarm that etcd has raised since the first.
+        self.write("Alarm", CALL_TIMEOUT, || self.disarm(AlarmType::Corrupt, member)).await
     }
 
     /// Disarms a member's NOSPACE alarm. It is not an error if the alarm is not raised. If the
@@ -48,35 +49,31 @@ impl EtcdClient {
     /// # Errors
     /// When there is no quorum, no connection or no response.
     pub async fn disarm_no_space(&self, member: MemberId) -> Result<(), EtcdError> {
-        self.disarm(AlarmType::Nospace, member).await
+        let disarm = || self.disarm(AlarmType::Nospace, member);
+        self.idempotent_write("Alarm", CALL_TIMEOUT, disarm).await
     }
 
     /// An alarm is identified by its type and its member. etcd silently ignores a request with the
     /// wrong member.
-    async fn disarm(&self, alarm: AlarmType, member: MemberId) -> Result<(), EtcdError> {
+    async fn disarm(&self, alarm: AlarmType, member: MemberId) -> Result<(), etcd_client::Error> {
         let mut client = self.client.clone();
         let mut options = AlarmOptions::new();
         options.with_member(member.0);
-        self.call(
-            "Alarm",
-            CALL_TIMEOUT,
-            client.alarm(AlarmAction::Deactivate, alarm, Some(options)),
-        )
-        .await
-        .map(drop)
+        client.alarm(AlarmAction::Deactivate, alarm, Some(options)).await.map(drop)
     }
 
     /// Compacts the history before `revision`, and waits until this member has finished. That also
-    /// holds if another client has already compacted that far, because a member runs its
-    /// compactions one after another.
+    /// holds if another client or an earlier attempt has already compacted that far, because a
+    /// member runs its compactions one after another.
     ///
     /// # Errors
     /// When there is no quorum, or no response within `timeout`. The compaction may continue.
     pub async fn compact(&self, revision: i64, timeout: Duration) -> Result<(), EtcdError> {
-        let mut client = self.client.clone();
-        let options = CompactionOptions::new().with_physical();
-        match self.call("Compact", timeout, client.compact(revision, Some(options))).await.map(drop)
-        {
+        let compact = || async {
+            let options = CompactionOptions::new().with_physical();
+            self.client.kv_client().compact(revision, Some(options)).await
+        };
+        match self.idempotent_write("Compact", timeout, compact).await.map(drop) {
             Err(error) if error.kind() == ErrorKind::Compacted => Ok(()),
             other => other,
         }
@@ -91,7 +88,7 @@ impl EtcdClient {
     /// continues.
     pub async fn defragment(&self, timeout: Duration) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("Defragment", timeout, client.defragment()).await.map(drop)
+        self.once("Defragment", timeout, client.defragment()).await.map(drop)
     }
 
     /// Enables a downgrade to the previous minor version. Each member then converts its data for
@@ -115,7 +112,7 @@ impl EtcdClient {
 
     async fn downgrade(&self, options: DowngradeOptions) -> Result<(), EtcdError> {
         let mut client = self.client.maintenance_client();
-        self.call("Downgrade", CALL_TIMEOUT, client.downgrade(options)).await.map(drop)
+        self.once("Downgrade", CALL_TIMEOUT, client.downgrade(options)).await.map(drop)
     }
 
     /// Hashes the keyspace at a revision that this member has applied. Its writes stall for about
@@ -126,7 +123,7 @@ impl EtcdClient {
     pub async fn hash_kv(&self, revision: i64) -> Result<HashKv, EtcdError> {
         let mut client = self.client.clone();
         let response =
-            self.call("HashKV", Duration::from_secs(60), client.hash_kv(revision)).await?;
+            self.once("HashKV", Duration::from_secs(60), client.hash_kv(revision)).await?;
         Ok(HashKv {
             hash: response.hash(),
             revision: response.hash_revision(),
@@ -142,11 +139,11 @@ impl EtcdClient {
     /// must then be discarded.
     pub async fn snapshot(&self, out: &mut Out<'_>) -> Result<Snapshot, EtcdError> {
         let mut client = self.client.clone();
-        let mut stream = self.call("Snapshot", CALL_TIMEOUT, client.snapshot()).await?;
+        let mut stream = self.once("Snapshot", CALL_TIMEOUT, client.snapshot()).await?;
         let failed = |why: String| EtcdError::Snapshot { endpoint: self.endpoint.clone(), why };
         let mut digest = TrailingDigest::new();
         loop {
-            let next = self.call("Snapshot", SNAPSHOT_CHUNK_TIMEOUT, stream.message()).await?;
+            let next = self.once("Snapshot", SNAPSHOT_CHUNK_TIMEOUT, stream.message()).await?;
             let Some(chunk) = next else { break };
             digest.update(chunk.blob());
             out.write_all(chunk.blob())

@@ -1,4 +1,7 @@
 //! The calls that read and change the membership and the leadership.
+//!
+//! A change is sent once, even if etcd has provably dropped it. The caller has checked it against a
+//! cluster that the election has changed, and must observe that again.
 
 use std::time::Duration;
 
@@ -42,8 +45,8 @@ impl EtcdClient {
         timeout: Duration,
     ) -> Result<Members, EtcdError> {
         let path = "/etcdserverpb.Cluster/MemberList";
-        let call = rpc::unary(self.channel.clone(), path, request, self.token.clone());
-        let response: MemberListResponse = self.call("MemberList", timeout, call).await?;
+        let list = || rpc::unary(self.channel.clone(), path, request.clone(), self.token.clone());
+        let response: MemberListResponse = self.read("MemberList", timeout, list).await?;
         Ok(Members {
             cluster_id: ClusterId(response.header.unwrap_or_default().cluster_id),
             members: response.members.into_iter().map(Member::from).collect(),
@@ -58,7 +61,7 @@ impl EtcdClient {
     pub async fn member_add_learner(&self, peer_url: &str) -> Result<MemberId, EtcdError> {
         let mut client = self.client.clone();
         let add = client.member_add([peer_url], Some(MemberAddOptions::new().with_is_learner()));
-        let response = self.call("MemberAdd", CALL_TIMEOUT, add).await?;
+        let response = self.once("MemberAdd", CALL_TIMEOUT, add).await?;
         Ok(MemberId(response.member().map_or(0, etcd_client::Member::id)))
     }
 
@@ -68,7 +71,7 @@ impl EtcdClient {
     /// `LearnerNotReady` until it has nine tenths of the leader's log.
     pub async fn member_promote(&self, id: MemberId) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("MemberPromote", CALL_TIMEOUT, client.member_promote(id.0)).await.map(drop)
+        self.once("MemberPromote", CALL_TIMEOUT, client.member_promote(id.0)).await.map(drop)
     }
 
     /// Removes a member.
@@ -77,7 +80,7 @@ impl EtcdClient {
     /// `MemberNotFound` if it has already been removed. After `Timeout` it may have been removed.
     pub async fn member_remove(&self, id: MemberId) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("MemberRemove", CALL_TIMEOUT, client.member_remove(id.0)).await.map(drop)
+        self.once("MemberRemove", CALL_TIMEOUT, client.member_remove(id.0)).await.map(drop)
     }
 
     /// Changes a voter's peer URL. Never use this on a learner: etcd before 3.5.31 and 3.6.12 would
@@ -88,7 +91,7 @@ impl EtcdClient {
     /// removed. After `Timeout` the URL may have been changed.
     pub async fn member_update(&self, id: MemberId, peer_url: &str) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("MemberUpdate", CALL_TIMEOUT, client.member_update(id.0, [peer_url.to_owned()]))
+        self.once("MemberUpdate", CALL_TIMEOUT, client.member_update(id.0, [peer_url.to_owned()]))
             .await
             .map(drop)
     }
@@ -99,6 +102,6 @@ impl EtcdClient {
     /// `NotLeader` if this member is not the leader (any more).
     pub async fn move_leader(&self, to: MemberId) -> Result<(), EtcdError> {
         let mut client = self.client.clone();
-        self.call("MoveLeader", CALL_TIMEOUT, client.move_leader(to.0)).await.map(drop)
+        self.once("MoveLeader", CALL_TIMEOUT, client.move_leader(to.0)).await.map(drop)
     }
 }

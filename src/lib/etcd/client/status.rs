@@ -5,8 +5,9 @@ use std::time::Duration;
 use etcd_client::DowngradeInfo;
 use etcd_operator_types::{ClusterId, EtcdVersion, MemberId};
 
-use super::EtcdClient;
-use crate::error::EtcdError;
+use super::retry::repeat_after;
+use super::{CallError, EtcdClient};
+use crate::error::{ErrorKind, EtcdError};
 
 /// The status that a member reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -102,8 +103,27 @@ impl EtcdClient {
     /// # Errors
     /// When the member is unreachable or does not respond in time.
     pub async fn status(&self, timeout: Duration) -> Result<MemberStatus, EtcdError> {
-        let mut client = self.client.clone();
-        let status = self.call("Status", timeout, client.status()).await?;
+        self.once("Status", timeout, self.request_status()).await
+    }
+
+    /// Reads this member's status once it has a leader. Use it only if the cluster is known to have
+    /// a quorum, to tell a member in an election from one that is cut off.
+    ///
+    /// # Errors
+    /// When the member is unreachable, or has no leader within `timeout`.
+    pub async fn status_with_leader(&self, timeout: Duration) -> Result<MemberStatus, EtcdError> {
+        let attempt = || async {
+            let status = self.request_status().await?;
+            if status.leader.is_none() {
+                return Err(CallError { kind: ErrorKind::NoLeader, message: "no leader".into() });
+            }
+            Ok(status)
+        };
+        self.once("Status", timeout, repeat_after(&[ErrorKind::NoLeader], attempt)).await
+    }
+
+    async fn request_status(&self) -> Result<MemberStatus, CallError> {
+        let status = self.client.maintenance_client().status().await?;
         let header = status.header();
         Ok(MemberStatus {
             cluster_id: ClusterId(header.map_or(0, |header| header.cluster_id())),
