@@ -101,6 +101,13 @@ impl Facts {
     }
 }
 
+/// Compares the fields of a command's `-o json` with the list `output-COMMAND`.
+pub fn assert_output_compatible(command: &str, output: &Value) {
+    let mut facts = Facts::default();
+    facts.add_shape(&format!("{command} $"), output, &[]);
+    facts.assert_compatible(&format!("output-{command}"));
+}
+
 /// The released facts about a subject.
 pub fn released(subject: &str) -> BTreeSet<String> {
     let facts: BTreeSet<String> = read(&list(subject)).lines().map(str::to_owned).collect();

@@ -1,7 +1,10 @@
 //! Stored formats: each document is read with today's types, written back, and must have lost
 //! nothing.
 
+use std::path::Path;
+
 use etcd_operator_agent::stored;
+use etcd_operator_backup::keys;
 use etcd_operator_node::contract;
 use etcd_operator_relay as relay;
 use serde::Serialize;
@@ -10,6 +13,10 @@ use serde_json::Value;
 
 use super::facts::released;
 use super::{files_below, read, repository};
+
+/// The directories in `tests/fixtures` with files that must stay readable.
+const RELEASES: &[&str] =
+    &["format-1", "format-2", "format-3", "format-4", "release-0.4.0", "release-0.5.0"];
 
 /// The samples hold every field and enum variant of each format, and its smallest valid document.
 #[test]
@@ -26,34 +33,25 @@ fn every_field_and_variant_survives_a_round_trip() {
 
 #[test]
 fn files_written_by_the_releases_survive_a_round_trip() {
-    let below = |dir: &str| files_below(&repository("tests/fixtures").join(dir));
-    let documents = ["format-1", "format-2", "format-3", "format-4", "release-0.4.0"]
-        .map(|dir| below(&format!("{dir}/documents")))
-        .concat();
-    let manifests = [
-        "format-1/backups",
-        "format-3/continuous",
-        "format-3/encrypted",
-        "format-4/continuous",
-        "format-4/encrypted",
-        "release-0.4.0/continuous",
-        "release-0.4.0/encrypted",
-    ]
-    .map(below)
-    .concat();
+    let fixtures = repository("tests/fixtures");
     let mut lost = Vec::new();
-    for file in
-        documents.iter().chain(&manifests).filter(|file| file.extension().unwrap() == "json")
-    {
-        let name = file.file_name().unwrap().to_str().unwrap();
-        let format = if manifests.contains(file) {
-            "backup-manifest"
-        } else {
-            name.split('.').next().unwrap()
-        };
-        lost.extend(losses(name, format, &read(file)));
+    for file in RELEASES.iter().flat_map(|release| files_below(&fixtures.join(release))) {
+        if let Some(format) = format_of(&file) {
+            let name = file.strip_prefix(&fixtures).unwrap().to_str().unwrap();
+            lost.extend(losses(name, format, &read(&file)));
+        }
     }
     assert!(lost.is_empty(), "incompatible with tests/fixtures:\n{}", lost.join("\n"));
+}
+
+/// The format of a JSON file. Outside of `documents/`, it is a part of a backup.
+fn format_of(file: &Path) -> Option<&str> {
+    let stem = file.file_name()?.to_str()?.strip_suffix(".json")?;
+    match file.parent()?.file_name()?.to_str()? {
+        "documents" => stem.split('.').next(),
+        "keys" => Some("keys-manifest"),
+        _ => Some("backup-manifest"),
+    }
 }
 
 /// Describes what a document loses in a round trip through the current type of its format.
@@ -75,6 +73,9 @@ fn losses(name: &str, format: &str, json: &str) -> Vec<String> {
         "tombstone" => round_trip::<stored::TombstoneNote>(json),
         "snapshot" => round_trip::<etcd_operator_api::member::SnapshotStatus>(json),
         "backup-manifest" => round_trip::<etcd_operator_backup::Manifest>(json),
+        "keys-manifest" => round_trip::<keys::Version>(json),
+        "sealed-keys" => round_trip::<keys::Sealed>(json),
+        "control-plane" => round_trip::<keys::Bundle>(json),
         "inspect-report" => round_trip::<etcd_operator_types::inspection::Report>(json),
         "relay" => round_trip::<relay::files::Config>(json),
         "relay-state" => round_trip::<relay::files::State>(json),

@@ -103,13 +103,16 @@ fn the_static_pod_manifest_is_unchanged() {
 
 #[test]
 fn a_member_created_by_the_release_keeps_its_manifest() {
-    let fixture = |name: &str| read(&repository(&format!("tests/fixtures/format-1/{name}")));
-    let member: Value =
-        serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
-    assert_eq!(
-        pod(&manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed"))),
-        pod(&fixture("agent/manifest.yaml"))
-    );
+    for release in ["format-1", "release-0.5.0"] {
+        let fixture = |name: &str| read(&repository(&format!("tests/fixtures/{release}/{name}")));
+        let member: Value =
+            serde_json::from_str(&fixture("documents/etcdmembers.member.json")).unwrap();
+        assert_eq!(
+            pod(&manifest(member["spec"]["seat"].clone(), &fixture("agent/pod-seed"))),
+            pod(&fixture("agent/manifest.yaml")),
+            "{release}"
+        );
+    }
 }
 
 #[test]

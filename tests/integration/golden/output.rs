@@ -236,6 +236,14 @@ fn snapshot() {
         ("snapshot list", "a continuous backup", "-o json ../format-3/continuous"),
         ("snapshot list", "an encrypted backup", "-o json ../format-3/encrypted"),
         ("snapshot verify", "a continuous backup", "-o json ../format-3/continuous"),
+        ("snapshot list", "two histories", "-o json ../release-0.5.0/continuous"),
+        ("snapshot verify", "two histories", "-o json ../release-0.5.0/continuous"),
+        ("snapshot list", "saved keys", "-o json ../release-0.5.0/with-keys"),
+        (
+            "snapshot verify",
+            "saved keys",
+            "-o json -i ../format-3/test-key.txt ../release-0.5.0/with-keys",
+        ),
         (
             "snapshot usage",
             "a backup",
@@ -244,7 +252,7 @@ fn snapshot() {
     ] {
         let mut command = binary::command(&format!("{name} {args}"));
         command.current_dir(repository("tests/fixtures/format-1"));
-        observe(&mut facts, name, case, command, &[]);
+        observe(&mut facts, name, case, command, &["fits", "verdict"]);
     }
     facts.assert_compatible("output-snapshot");
 }

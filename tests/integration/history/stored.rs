@@ -40,8 +40,13 @@ fn count_keys(file: &Path) -> String {
 
 #[test]
 fn both_histories_of_format_4_are_restored() {
-    for name in ["continuous", "encrypted"] {
-        let dir = &format!("{FIXTURES}/format-4/{name}");
+    for name in [
+        "format-4/continuous",
+        "format-4/encrypted",
+        "release-0.5.0/continuous",
+        "release-0.5.0/encrypted",
+    ] {
+        let dir = &format!("{FIXTURES}/{name}");
         snapshot(&["verify", dir, "-i", KEY, "-o", "json"], 0, r#""history":1"#);
         assert_eq!(content(dir, &[]), "5 common, 2 later, 40 new");
         assert_eq!(content(dir, &["--to", "26"]), "5 common, 20 old");

@@ -88,6 +88,7 @@ fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_
     let plan = machines.changes_nothing(dry_run, 0, &["kube-vip", "--encryption-provider-config"]);
     let plan: Value = serde_json::from_str(&plan).unwrap();
     assert_eq!(plan["outcome"], "DryRun");
+    crate::golden::facts::assert_output_compatible("rebuild", &plan);
     assert_eq!(plan["removedNodes"], json!(["cp1"]));
 
     // A run was killed while it wrote the data.

@@ -44,6 +44,7 @@ fn the_last_member_is_rebuilt_only_after_a_yes() {
     let etcd = nodes[0].etcd_pid();
     let planned = outcome(&nodes[0], &["--dry-run"]);
     assert_eq!(planned["result"], "DryRun");
+    crate::golden::facts::assert_output_compatible("recover", &planned);
     assert_eq!(planned["mayLose"], json!(["OtherMembers"]));
     assert_eq!(best(&planned)["kind"], "Member");
     assert!(!nodes[0].paths.recovery().exists());

@@ -11,7 +11,7 @@ use crate::member::manifest::kubeadm::{KubeadmPod, apply, is_running};
 
 #[test]
 fn an_adopted_member_keeps_its_digests_and_its_manifest() {
-    ["format-2", "format-3", "release-0.4.0"].into_iter().for_each(assert_kept);
+    ["format-2", "format-3", "release-0.4.0", "release-0.5.0"].into_iter().for_each(assert_kept);
 }
 
 fn assert_kept(format: &str) {
