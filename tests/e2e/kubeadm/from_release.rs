@@ -7,8 +7,9 @@ use etcd_operator_bed::layout::{API_PORT, OPERATOR_IMAGE};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::rebuild::encrypted_cluster;
 use crate::support::Fixture;
-use crate::support::backups::{create_marker, until_nodes_record};
+use crate::support::backups::{KEY_FILE, RECIPIENT, create_marker, until_nodes_record};
 use crate::support::objects::{NAMESPACE, get, kubectl, status};
 use crate::support::on_node::OPERATOR;
 use crate::support::workload::{RATE, assert_unnoticed};
@@ -37,7 +38,7 @@ fn the_release_ignores_the_files_of_format_3() {
 fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
     let fixture = Fixture::kubeadm(3);
     let manifests = fixture.manifests();
-    adopt_with_the_release(&fixture, "4129e36");
+    adopt_with_the_release(&fixture, "4129e36", &[]);
     upgrade(&fixture, || install_today(&fixture));
     assert!(get(&fixture, "etcdbackup", "default").is_null(), "the upgrade has created a backup");
 
@@ -50,7 +51,8 @@ fn an_upgrade_fails_no_request_and_restarts_no_etcd_and_the_release_follows() {
 #[ignore = "needs a test bed and release 0.3.0; soak"]
 fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
     let fixture = Fixture::kubeadm(1);
-    upgrade_and_undelete(&fixture, "50cd836");
+    adopt_with_the_release(&fixture, "50cd836", &[]);
+    upgrade_and_undelete(&fixture, &[]);
     assert!(fixture.cluster()["status"]["defaultBackup"].is_null());
     kubectl(&fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
     fixture.patch_spec(&json!({"defaultBackup": true}));
@@ -62,12 +64,40 @@ fn an_upgrade_from_0_3_0_keeps_the_history_and_creates_no_backup() {
 #[test]
 #[ignore = "needs a test bed and release 0.4.0; soak"]
 fn an_upgrade_from_0_4_0_keeps_the_history() {
-    upgrade_and_undelete(&Fixture::kubeadm(1), "6742636");
+    let fixture = Fixture::kubeadm(1);
+    adopt_with_the_release(&fixture, "6742636", &[]);
+    upgrade_and_undelete(&fixture, &[]);
+}
+
+#[test]
+#[ignore = "needs a test bed and release 0.5.0; core soak"]
+fn an_upgrade_from_0_5_0_keeps_the_history_and_goes_on_saving_the_keys() {
+    let fixture = Fixture::kubeadm_with(&encrypted_cluster(1));
+    adopt_with_the_release(&fixture, "c5ec0877", &["--backup-keys", "--recipient", RECIPIENT]);
+    let node = fixture.bed.options().all().remove(0);
+    let on_node = |path: &str| fixture.bed.layout.disk(&node, path);
+    let reader_manifest = on_node("etc/kubernetes/manifests/keys-etcd-kube-etcd.yaml");
+    let released_reader = std::fs::read(&reader_manifest).unwrap();
+    let saved_keys = || status(&fixture, "etcdbackup", "default")["keys"].take();
+    fixture.until("the release has saved the keys", LIMIT, || saved_keys()["current"] == true);
+    let released_keys = saved_keys();
+
+    upgrade_and_undelete(&fixture, &["--identity", KEY_FILE]);
+    fixture.until("the reader of the keys is upgraded", LIMIT, || {
+        std::fs::read(&reader_manifest).unwrap() != released_reader
+    });
+
+    // A blank line changes the file, and leaves the key valid.
+    let public_key = on_node("etc/kubernetes/pki/sa.pub");
+    std::fs::write(&public_key, std::fs::read_to_string(&public_key).unwrap() + "\n").unwrap();
+    fixture.until("a new version of the keys is saved", LIMIT, || {
+        let keys = saved_keys();
+        keys["current"] == true && keys["time"] != released_keys["time"]
+    });
 }
 
 /// Deletes an object under the release, and brings it back after the upgrade.
-fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
-    adopt_with_the_release(fixture, release);
+fn upgrade_and_undelete(fixture: &Fixture, undelete_flags: &[&str]) {
     fixture.until("the release records", LIMIT, || {
         status(fixture, "etcdbackup", "default")["recordings"][0]["windows"].is_array()
     });
@@ -76,7 +106,8 @@ fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
     until_nodes_record(fixture, 1);
     upgrade(fixture, || install_today(fixture));
 
-    fixture.plugin(&["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"], 0, &[]);
+    let undelete = ["undelete", "configmap/lost", "-n", NAMESPACE, "--yes"];
+    fixture.plugin(&[&undelete, undelete_flags].concat(), 0, &[]);
     fixture.assert_has_marker("lost");
 }
 
@@ -86,7 +117,7 @@ fn upgrade_and_undelete(fixture: &Fixture, release: &str) {
 #[ignore = "needs a test bed and release 0.2.0; soak"]
 fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     let fixture = Fixture::kubeadm(1);
-    adopt_with_the_release(&fixture, "4129e36");
+    adopt_with_the_release(&fixture, "4129e36", &[]);
     // The bed must not hide the limit, which that release does not raise.
     let worker = faults::find(&fixture.bed.options().all()[0], Process::Relay).unwrap()[0];
     let limits = std::fs::read_to_string(format!("/proc/{worker}/limits")).unwrap();
@@ -102,9 +133,9 @@ fn an_api_server_with_1200_crds_is_served_through_a_relay_and_its_upgrade() {
     assert_all_are_served(&fixture);
 }
 
-fn adopt_with_the_release(fixture: &Fixture, commit: &str) {
+fn adopt_with_the_release(fixture: &Fixture, commit: &str, flags: &[&str]) {
     fixture.bed.load_release(commit).unwrap();
-    fixture.adopt(&["--allow-pause"]);
+    fixture.adopt(&[&["--allow-pause"], flags].concat());
     // Importing an image would delay the requests of a workload.
     fixture.bed.load_operator().unwrap();
 }

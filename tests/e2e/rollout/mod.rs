@@ -1,7 +1,7 @@
 //! Rollouts of settings, pod templates and etcd versions.
 
 mod forced;
-mod from_0_4_0;
+mod from_recent_release;
 mod from_release;
 mod settings;
 mod single_endpoint;

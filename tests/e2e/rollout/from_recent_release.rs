@@ -1,4 +1,4 @@
-//! A cluster that release 0.4.0 pivoted is upgraded to today's operator.
+//! A cluster that release 0.4.0 or later pivoted is upgraded to today's operator.
 
 use std::time::Duration;
 
@@ -15,10 +15,22 @@ const LIMIT: Duration = Duration::from_secs(600);
 /// The members of a new pivot have labels that those of 0.4.0 lack.
 #[test]
 #[ignore = "needs a test bed and release 0.4.0; soak"]
-fn the_upgrade_restarts_no_member_and_a_restore_does_not_undo_it() {
+fn an_upgrade_from_0_4_0_restarts_no_member_and_a_restore_does_not_undo_it() {
+    upgrade_and_restore("6742636");
+}
+
+#[test]
+#[ignore = "needs a test bed and release 0.5.0; core soak"]
+fn an_upgrade_from_0_5_0_restarts_no_member_and_a_restore_does_not_undo_it() {
+    upgrade_and_restore("c5ec0877");
+}
+
+/// Pivots with the release, upgrades, and restores a moment that the release has recorded.
+fn upgrade_and_restore(commit: &str) {
+    // For a relayed API server, the bed would install today's relay before the release runs.
     let options = Options { nodes: 1, api_server_etcd: ApiServerEtcd::All, ..Options::default() };
     let fixture = Fixture::up(&options);
-    fixture.bed.install_release("6742636").unwrap();
+    fixture.bed.install_release(commit).unwrap();
     fixture.pivot(1);
     fixture.wait_for("Ready", LIMIT);
     let node = fixture.bed.options().boot().unwrap();
