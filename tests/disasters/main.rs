@@ -24,21 +24,10 @@ mod sequence;
 mod truth;
 mod world;
 
-#[allow(dead_code, reason = "the integration tests use the rest")]
-#[path = "../integration/keeper/common/binaries.rs"]
-mod binaries;
-#[allow(dead_code, reason = "the integration tests use the rest")]
-#[path = "../integration/keeper/common/pki.rs"]
-mod pki;
-#[path = "../integration/ports.rs"]
-mod ports;
-#[allow(dead_code, reason = "the integration tests use the rest")]
-#[path = "../integration/wait.rs"]
-mod wait;
-
 use std::path::PathBuf;
 use std::str::FromStr;
 
+use etcd_operator_test_etcd::{pki, ports, wait};
 use run::{Case, play_all};
 use sequence::Sequence;
 

@@ -14,7 +14,7 @@ use crate::{oracle, ports};
 
 /// A sequence mostly waits: for an election, for the recorder's next segment, and for the keeper.
 const LANES_PER_CORE: usize = 12;
-/// A process has 1,000 ports.
+/// Each lane runs up to four etcds, which must fit into memory.
 const MOST_LANES: usize = 40;
 
 pub struct Case {

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::compaction::current_revision;
+use etcd_operator_test_etcd::Timeouts;
 
-use crate::doctor::harness::{Cluster, operator, text};
+use crate::doctor::harness::{Cluster, Machine as _, operator, text};
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 use crate::recover::harness::recover;
 
 /// Returns the two members that are left.
 fn start_three_and_kill_the_leader() -> Cluster {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::new(3, "http", &[]).with_timeouts(Timeouts::Real).started();
     let leader = cluster.leader().name.clone();
     let leader_index = cluster.members.iter().position(|member| member.name == leader).unwrap();
     cluster.members.remove(leader_index).stop();

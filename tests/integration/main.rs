@@ -17,19 +17,20 @@ mod docs;
 mod doctor;
 mod elections;
 mod external;
+mod fixture;
 mod golden;
 mod history;
 mod inputs;
 mod install;
 mod keeper;
-mod ports;
 mod rebuild;
 mod recover;
 mod relay;
 mod salvage;
 mod scripts;
-mod wait;
 mod witness;
+
+use etcd_operator_test_etcd::{ports, wait};
 
 /// The binary under test. `OPERATOR` names another, such as a release build or one for arm64.
 fn operator_path() -> &'static str {

@@ -3,9 +3,10 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
+use etcd_operator_test_etcd::etcd_bin;
+
 use super::Oracle;
 use crate::bbolt::Database;
-use crate::binaries::etcd_bin;
 use crate::journal::Violation;
 use crate::random::Random;
 use crate::sandbox::{Answer, text};

@@ -10,12 +10,12 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_node::contract::{FORMAT, Paths, Run, State};
 use etcd_operator_node::render::tls_flags;
+use etcd_operator_test_etcd::etcd_bin;
 use serde_json::json;
 
 use super::client::Client;
 use super::workload::{LastRequest, VALUE_PREFIX};
 use crate::bbolt::Database;
-use crate::binaries::etcd_bin;
 use crate::pki::Ca;
 use crate::poll::wait_for;
 use crate::random::Random;

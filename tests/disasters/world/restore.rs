@@ -5,9 +5,10 @@
 
 use std::path::PathBuf;
 
+use etcd_operator_test_etcd::etcd_bin;
+
 use super::node::{Data, Node};
 use super::{World, client};
-use crate::binaries::etcd_bin;
 use crate::sandbox::text;
 use crate::sequence::Restore;
 use crate::truth::StateId;

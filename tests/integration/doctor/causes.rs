@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 use etcd_operator_bed::small_disk::SmallDisk;
 use serde_json::json;
 
-use super::harness::{Cluster, Member, Network};
+use super::harness::{Cluster, Machine as _, Member, Network};
 use super::kubeadm_node::{MANIFESTS, Process};
 use crate::keeper::common::wait_for;
 

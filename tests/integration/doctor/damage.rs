@@ -5,7 +5,7 @@ use std::process::Command;
 
 use etcd_operator_etcd::db::{Db, DbError, Writer};
 
-use super::harness::{Cluster, Member, Report};
+use super::harness::{Cluster, Machine as _, Member, Report};
 
 /// Writes 300 keys, and returns them with their revisions.
 pub fn written(member: &Member) -> Vec<(Vec<u8>, i64)> {

@@ -2,13 +2,13 @@
 
 use serde_json::{Map, json};
 
-use super::harness::{Cluster, doctor, operator, text};
-use crate::keeper::common::{Bed, other_etcd, wait_for};
+use super::harness::{Cluster, Machine as _, WITH_SYNCS, doctor, operator, text};
+use crate::keeper::common::{Bed, other_etcd};
 
 #[test]
 #[ignore = "needs etcd"]
 fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_changed() {
-    let mut cluster = Cluster::new(3, "https", &[]);
+    let mut cluster = Cluster::new(3, "https", &[WITH_SYNCS]);
     let split = |flag: &String| {
         let (name, value) = flag[2..].split_once('=').unwrap_or((&flag[2..], "true"));
         (name.to_owned(), value.to_owned())
@@ -20,7 +20,7 @@ fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_chan
     }
     let mut config = json!({"client-transport-security": {}, "peer-transport-security": {}});
     for (name, value) in by_file.flags.iter().map(split) {
-        let value = if value == "true" { json!(true) } else { json!(value) };
+        let value = serde_json::from_str(&value).unwrap_or(json!(value));
         match (name.strip_prefix("peer-"), name.ends_with("-file") || name.ends_with("-auth")) {
             (Some(name), true) => config["peer-transport-security"][name] = value,
             (None, true) => config["client-transport-security"][name] = value,
@@ -95,8 +95,7 @@ fn a_certificate_for_servers_only_and_automatic_tls_are_no_findings() {
     member.flags.retain(|it| !it.contains("-file=") && !it.contains("cert-auth"));
     member.flags.extend(["--auto-tls", "--peer-auto-tls"].map(String::from));
     member.start();
-    let log = || std::fs::read_to_string(member.root.join("log")).unwrap();
-    wait_for("etcd", log, || log().contains("serving client traffic").then_some(()));
+    member.wait_until_serving();
     member.doctor(&[]).has(&[]);
 }
 

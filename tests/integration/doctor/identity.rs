@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::harness::{Cluster, Member, doctor};
+use super::harness::{Cluster, Machine as _, Member, doctor};
 
 const QUOTA: &str = "--quota-backend-bytes=4000000";
 
@@ -43,18 +43,16 @@ fn members_that_were_started_alone_are_a_split_until_they_have_joined() {
     let mut cluster = Cluster::new(2, "http", &[]);
     let configured = Vec::from_iter(cluster.members.iter().map(|it| it.flags.clone()));
     cluster.members.iter_mut().for_each(with_default_ids);
-    cluster.start_all();
+    cluster.members.iter_mut().for_each(Member::start_alone);
     for (member, flags) in cluster.members.iter_mut().zip(configured) {
         member.etcdctl(&["put", "key", &member.name]);
         member.stop();
         member.flags = flags;
     }
     let [first, second] = &mut cluster.members[..] else { unreachable!() };
-    first.start();
-    first.etcdctl(&["get", "any"]);
+    first.start_alone();
     assert_eq!(first.doctor(&[]).says(&[&second.peer]).outcome("OneCluster"), "NotChecked");
-    second.start();
-    second.etcdctl(&["get", "any"]);
+    second.start_alone();
     let fixed = first.doctor(&["--fix", "--yes"]);
     fixed.has(&["Split"]).says(&["Changing the peer URL", &second.peer]);
 

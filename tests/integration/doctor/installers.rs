@@ -8,7 +8,7 @@ use std::process::{Child, Command, Stdio};
 
 use serde_json::json;
 
-use super::harness::{Cluster, Member, Network, doctor};
+use super::harness::{Cluster, Machine as _, Member, Network, doctor};
 use crate::keeper::common::{port, wait_for};
 
 const NOBODY: u32 = 65534;

@@ -2,13 +2,15 @@
 
 use std::process::Command;
 
-use super::harness::{Cluster, Network};
+use etcd_operator_test_etcd::{Timeouts, elect};
+
+use super::harness::{Cluster, Machine as _, Network};
 use crate::keeper::common::{other_etcd, port, wait_for};
 
 /// A new member does not serve before it has a quorum. Its peer port is open once it stores the list.
 fn until_listening(cluster: &Cluster) {
     for member in &cluster.members {
-        let log = || std::fs::read_to_string(member.root.join("log")).unwrap();
+        let log = || member.log();
         let db = member.root.join("data/member/snap/db");
         let is_stored = || etcd_operator_salvage::members(&db).len() == cluster.members.len();
         let is_open = || log().contains("serving peer traffic") && is_stored();
@@ -19,7 +21,8 @@ fn until_listening(cluster: &Cluster) {
 #[test]
 #[ignore = "needs etcd, iptables and root; soak"]
 fn a_firewall_is_named_also_from_outside_of_the_members_network() {
-    let (network, mut cluster) = (Network::new(), Cluster::new(2, "http", &[]));
+    let (network, mut cluster) =
+        (Network::new(), Cluster::new(2, "http", &[]).with_timeouts(Timeouts::Real));
     let blocked = cluster.members[1].peer.clone();
     let rules = Vec::from_iter(
         cluster.members.iter().map(|it| it.peer.rsplit(':').next().unwrap().to_owned()),
@@ -50,7 +53,7 @@ fn a_firewall_is_named_also_from_outside_of_the_members_network() {
 #[test]
 #[ignore = "needs etcd; soak"]
 fn the_certificate_of_another_machine_is_named_on_both() {
-    let mut cluster = Cluster::new(2, "https", &[]);
+    let mut cluster = Cluster::new(2, "https", &[]).with_timeouts(Timeouts::Real);
     let pki = cluster.members[1].root.join("pki");
     cluster.ca.write(&pki, &["192.0.2.9".parse().unwrap()]);
     cluster.members.iter_mut().for_each(|it| it.start());
@@ -83,10 +86,11 @@ fn a_third_member_that_has_started_as_a_new_cluster_is_one_finding_and_its_cure_
     let mut cluster = Cluster::new(3, "http", &[]);
     let [first, second, third] = &mut cluster.members[..] else { unreachable!() };
     let founders = format!("--initial-cluster=m0={},m1={}", first.peer, second.peer);
-    for founder in [&mut *first, second] {
+    for founder in [&mut *first, &mut *second] {
         founder.flags.push(founders.clone());
         founder.start();
     }
+    elect(&[first.as_voter(), second.as_voter()]);
     first.etcdctl(&["put", "key", "value"]);
     third.start();
     let database = third.root.join("data/member/snap/db");
@@ -136,7 +140,7 @@ fn a_second_voter_at_a_wrong_address_is_undone() {
 #[test]
 #[ignore = "needs etcd and Debian's etcd; soak"]
 fn the_etcd_of_debian_lists_its_members_without_a_quorum() {
-    let mut cluster = Cluster::new(3, "http", &[]);
+    let mut cluster = Cluster::new(3, "http", &[]).with_timeouts(Timeouts::Real);
     cluster.members.iter_mut().for_each(|it| it.program = other_etcd("etcd-debian"));
     cluster.start_all();
     cluster.members[0].doctor(&[]).has(&[]);

@@ -9,7 +9,7 @@ use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_node::kubeadm::expiry::{CertificateFile, certificates_dir, read_all};
 use serde_json::Value;
 
-use super::harness::Cluster;
+use super::harness::{Cluster, Machine as _};
 
 /// kubeadm on the machine whose file system is at `root`.
 struct Kubeadm<'a> {

@@ -14,7 +14,7 @@ use etcd_operator_bed::small_disk::SmallDisk;
 use serde_json::json;
 
 use super::damage::{lose_old_records, written};
-use super::harness::{Cluster, Member, Report, operator};
+use super::harness::{Cluster, Machine as _, Member, Report, operator};
 use crate::keeper::common::{port, wait_for};
 
 pub const MANIFESTS: &str = "etc/kubernetes/manifests";

@@ -5,13 +5,17 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-use super::harness::{Cluster, Network, doctor};
+use etcd_operator_test_etcd::Timeouts;
+
+use super::harness::{Cluster, Machine as _, Network, WITH_SYNCS, doctor};
 use crate::keeper::common::{port, wait_for};
 
 #[test]
 #[ignore = "needs etcd; soak; heavy"]
 fn only_a_member_that_is_dead_and_declared_so_is_removed_and_never_without_a_quorum() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::new(3, "http", &["--strict-reconfig-check=true"])
+        .with_timeouts(Timeouts::Real)
+        .started();
     let count = |cluster: &Cluster| {
         cluster.members[0].etcdctl(&["member", "list"])["members"].as_array().unwrap().len()
     };
@@ -78,7 +82,7 @@ fn a_wrong_peer_url_is_corrected_on_the_members_own_machine() {
 #[test]
 #[ignore = "needs etcd, strace and root; soak; alone"]
 fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[WITH_SYNCS]);
     let (slow, other) = (cluster.leader(), cluster.follower());
     let delay = Duration::from_millis(80);
     let disk = slow.slow_disk(delay);
@@ -107,7 +111,7 @@ fn the_leadership_leaves_the_only_slow_disk_and_a_stalled_follower_lags() {
 fn stalls_are_found_in_metrics_that_have_a_port_of_their_own() {
     let metrics = format!("--listen-metrics-urls=http://127.0.0.1:{}", port());
     let http = format!("--listen-client-http-urls=http://127.0.0.1:{}", port());
-    let cluster = Cluster::start(1, &[&metrics, &http]);
+    let cluster = Cluster::start(1, &[&metrics, &http, WITH_SYNCS]);
     let member = &cluster.members[0];
     let remote = doctor(&member.root.join("elsewhere"), &[], &member.etcdctl_variables());
     assert_eq!(remote.has(&[]).outcome("Disks"), "NotChecked");
@@ -123,8 +127,7 @@ fn stalls_are_found_in_metrics_that_have_a_port_of_their_own() {
 fn frequent_elections_and_the_alarm_corrupt_are_found() {
     let cluster = Cluster::start(2, &[]);
     for _ in 0..6 {
-        let (from, to) = (cluster.leader(), cluster.follower());
-        from.etcdctl(&["move-leader", &format!("{:x}", to.id())]);
+        cluster.move_leader(cluster.follower());
     }
     cluster.leader().doctor(&[]).has(&["FrequentElections"]);
 

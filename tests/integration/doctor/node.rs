@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt as _;
 use etcd_operator_bed::small_disk::SmallDisk;
 use serde_json::json;
 
-use super::harness::{Cluster, Member};
+use super::harness::{Cluster, Machine as _, Member};
 
 /// Writes a static pod with these flags. Its paths are those of the member's machine.
 fn static_pod(member: &Member, name: &str, flags: &[String]) {

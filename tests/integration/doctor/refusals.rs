@@ -1,6 +1,6 @@
 //! The refusals of `doctor --fix` that come before its first change to a running cluster.
 
-use super::harness::{Cluster, Member};
+use super::harness::{Cluster, Machine as _, Member};
 
 fn full_cluster() -> Cluster {
     let cluster = Cluster::start(1, &["--quota-backend-bytes=4000000", "--bcrypt-cost=4"]);

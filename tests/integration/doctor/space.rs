@@ -5,7 +5,7 @@ use std::time::Duration;
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::compaction::current_revision;
 
-use super::harness::{Cluster, doctor, operator};
+use super::harness::{Cluster, Machine as _, doctor, operator};
 
 const QUOTA: &str = "--quota-backend-bytes=16000000";
 
@@ -118,11 +118,11 @@ fn the_alarm_of_a_stopped_etcd_is_read_from_its_database() {
 }
 
 #[test]
-#[ignore = "needs etcd, strace and root; soak; heavy"]
+#[ignore = "needs etcd; soak; heavy"]
 fn the_revision_for_a_compaction_includes_a_delete_that_a_follower_has_not_applied() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::new(3, "http", &[]).with_peer_proxies().started();
     let (leader, follower) = (cluster.leader(), cluster.follower());
-    let _disk = follower.slow_disk(Duration::from_millis(400));
+    let _lag = cluster.lag(follower, Duration::from_millis(400));
     leader.call(async |etcd| {
         let ahead = EtcdClient::like_etcdctl(&leader.url, None).await.unwrap();
         let behind = EtcdClient::like_etcdctl(&follower.url, None).await.unwrap();

@@ -7,7 +7,7 @@ use std::path::Path;
 use etcd_client::{Txn, TxnOp};
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, Member, operator, text};
+use super::harness::{Cluster, Machine as _, Member, operator, text};
 use crate::keeper::common::other_etcd;
 
 fn usage(path: &Path) -> Value {

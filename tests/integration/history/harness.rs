@@ -14,6 +14,7 @@ use etcd_operator_backup::{
     Bucket, DiskReserve, Error, FileSystem, Identities, Name, SpaceError, Store,
 };
 use etcd_operator_etcd::client::EtcdClient;
+use etcd_operator_test_etcd::temp_dir;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -62,7 +63,7 @@ pub struct Recording {
 
 impl History {
     pub fn new() -> Self {
-        Self { dir: tempfile::tempdir_in("/dev/shm").unwrap(), ..Self::on_disk() }
+        Self { dir: temp_dir(), ..Self::on_disk() }
     }
 
     pub fn on_disk() -> Self {
@@ -151,7 +152,7 @@ impl History {
     }
 
     pub fn extract(&self, moment: Moment) -> Result<(Extracted, tempfile::TempDir), Error> {
-        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let dir = temp_dir();
         let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
         let (store, out) =
             (self.store().with_keys(self.keys.clone()), dir.path().join("snapshot.db"));

@@ -8,7 +8,7 @@ use etcd_operator_etcd::damage;
 use etcd_operator_salvage::{Input, salvage};
 
 use super::harness::{History, Writes, assert_serves};
-use crate::doctor::harness::{Cluster, operator, text};
+use crate::doctor::harness::{Cluster, Machine as _, operator, text};
 use crate::keeper::common::etcd_bin;
 
 /// Two meta pages, an empty list of free pages, and an empty root.

@@ -6,6 +6,7 @@ use std::process::Output;
 
 use etcd_client::MemberAddOptions;
 use etcd_operator_salvage::{Input, REVISION_BUMP, restore, salvage};
+use etcd_operator_test_etcd::temp_dir;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
@@ -180,8 +181,7 @@ fn a_damaged_database_with_a_right_digest_is_neither_verified_nor_restored() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_deletion_that_is_repeated_after_a_restore_is_not_taken_for_the_first() {
-    let (dir, program) =
-        (tempfile::tempdir_in("/dev/shm").unwrap(), Program::new(&etcd_bin("etcd")));
+    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
     let [data, backup, out] = ["data", "backup.db", "out.db"].map(|it| dir.path().join(it));
     let run = |steps: &[(&str, Option<&str>)]| {
         let etcd = program.start(&data, &[]).unwrap();
@@ -209,8 +209,7 @@ fn a_deletion_that_is_repeated_after_a_restore_is_not_taken_for_the_first() {
 #[test]
 #[ignore = "needs etcd"]
 fn after_the_log_was_deleted_and_etcd_has_run_again_nothing_is_complete() {
-    let (dir, program) =
-        (tempfile::tempdir_in("/dev/shm").unwrap(), Program::new(&etcd_bin("etcd")));
+    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
     let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
     let run = |seed, count| {
         let etcd = program.start(&data, &[]).unwrap();
@@ -234,8 +233,7 @@ fn after_the_log_was_deleted_and_etcd_has_run_again_nothing_is_complete() {
 #[test]
 #[ignore = "needs etcd"]
 fn authentication_stays_on_and_a_denied_write_is_not_replayed() {
-    let (dir, program) =
-        (tempfile::tempdir_in("/dev/shm").unwrap(), Program::new(&etcd_bin("etcd")));
+    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
     let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
     let etcd = program.start(&data, &["--bcrypt-cost=4"]).unwrap();
     let Users { mut root, mut app } = etcd.enable_authentication(&program);

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use etcd_operator_etcd::damage;
 use etcd_operator_salvage::{Input, salvage};
+use etcd_operator_test_etcd::temp_dir;
 use rustix::process::Signal;
 
 use super::etcd::{Etcd, Keys, Program};
@@ -87,7 +88,7 @@ pub struct Source {
 
 impl Source {
     pub fn start(program: &Path, seed: u64, is_relayed: bool, keys: usize) -> Self {
-        let (dir, own) = (tempfile::tempdir_in("/dev/shm").unwrap(), Program::new(program));
+        let (dir, own) = (temp_dir(), Program::new(program));
         let (mut workload, path) = (Workload::new(seed, is_relayed), |name| dir.path().join(name));
         let first = own.start(&path("first"), &[]).unwrap();
         workload.create(&first, keys);
@@ -208,7 +209,7 @@ fn files(dir: &Path, extension: &str) -> impl Iterator<Item = PathBuf> {
 
 /// The keys that a real etcd serves from a snapshot, and its revision.
 pub fn served(program: &Program, snapshot: &Path, flags: &[&str]) -> Result<(Keys, i64), String> {
-    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let dir = temp_dir();
     if !program.restore(snapshot, &dir.path().join("data"), flags) {
         return Err("etcdutl has failed".into());
     }
@@ -249,7 +250,7 @@ fn run(programs: &[PathBuf], kinds: &[Damage], cuts: usize, keys: usize) -> Coun
         for number in (setup..cuts).step_by(setups.len()) {
             let (kind, random) =
                 (kinds[number % kinds.len()], &mut Random(seed << 32 | number as u64));
-            let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+            let dir = temp_dir();
             let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
             source.cut(kind, &data, random);
             let (truth, revision) = source.etcd.keys(0).unwrap();

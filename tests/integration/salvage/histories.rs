@@ -10,6 +10,8 @@ use etcd_client::{
     AlarmAction, AlarmOptions, AlarmType, Client, CompactionOptions, Compare, CompareOp,
     DeleteOptions, Txn, TxnOp,
 };
+use etcd_operator_etcd::wal;
+use etcd_operator_test_etcd::temp_dir;
 use serde_json::Value;
 
 use super::commands::command;
@@ -17,6 +19,7 @@ use super::cuts::served;
 use super::etcd::{Etcd, Keys, Program, Users};
 use crate::doctor::harness::{Cluster, Member, operator, text};
 use crate::keeper::common::etcd_bin;
+use crate::wait::eventually;
 
 const DATABASE: &str = "member/snap/db";
 const PAGE_BYTES: usize = 4096;
@@ -38,7 +41,7 @@ struct Saved {
 
 impl Story {
     fn start() -> Self {
-        let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+        let dir = temp_dir();
         let program = Program::new(&etcd_bin("etcd"));
         let etcd = program.start(&dir.path().join("data"), RARE_COMMITS).unwrap();
         Self { etcd, program, dir }
@@ -469,26 +472,33 @@ fn one_of_several_members_is_told_that_the_others_may_have_more() {
 }
 
 /// A cluster whose members are all stopped. The first was the leader, and only its log has the last
-/// put. Returns `None` if it stepped down before that put.
-fn cluster_with_an_uncommitted_put() -> Option<Cluster> {
+/// put.
+fn cluster_with_an_uncommitted_put() -> Cluster {
     let mut cluster = Cluster::start(3, &[]);
-    let name = cluster.leader().name.clone();
-    cluster.members.sort_by_key(|member| member.name != name);
     let (leader, followers) = cluster.members.split_first_mut().unwrap();
     leader.put_all(["committed".to_owned()], 10);
     followers.iter_mut().for_each(Member::stop);
-    assert_eq!(leader.put_all(["proposed".to_owned()], 10), 0);
+    let last_index = || wal::position(&leader.data().join("member/wal")).unwrap().last_index;
+    let committed = last_index();
+    leader.call(async |etcd| {
+        tokio::select! {
+            response = etcd.put("proposed", "value", None) => panic!("{response:?}"),
+            () = eventually("the proposal", || async { last_index() > committed }) => {}
+        }
+    });
     leader.stop();
     let (_, json) = command(&leader.root.join("data"), &leader.root.join("out.db"), &[]);
-    (json["keys"] == 2).then_some(cluster)
+    assert_eq!(json["keys"], 2);
+    cluster
 }
 
 #[test]
 #[ignore = "needs etcd"]
 fn a_backup_replaces_what_a_deposed_leader_has_only_proposed() {
-    let mut cluster = (0..5).find_map(|_| cluster_with_an_uncommitted_put()).unwrap();
+    let mut cluster = cluster_with_an_uncommitted_put();
+    cluster.members[1..].iter_mut().for_each(Member::start);
+    cluster.wait_for_leader();
     let (deposed, others) = cluster.members.split_first_mut().unwrap();
-    others.iter_mut().for_each(Member::start);
     let backup = deposed.root.join("backup.db");
     others[0].etcdctl(&["put", "acknowledged", "1"]);
     others[0].etcdctl(&["snapshot", "save", backup.to_str().unwrap()]);

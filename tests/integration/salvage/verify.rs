@@ -4,6 +4,7 @@
 
 use std::fs;
 
+use etcd_operator_test_etcd::temp_dir;
 use sha2::{Digest as _, Sha256};
 
 use super::cuts::served;
@@ -66,7 +67,7 @@ impl Database {
 #[test]
 #[ignore = "needs etcd"]
 fn verify_rejects_what_etcd_fails_on_and_passes_a_sound_free_list() {
-    let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+    let dir = temp_dir();
     let file = dir.path().join("snapshot.db");
     let program = Program::new(&etcd_bin("etcd"));
     let etcd = program.start(&dir.path().join("data"), &[]).unwrap();

@@ -8,11 +8,9 @@ use std::time::{Duration, Instant};
 use etcd_operator_node::contract::{Permission, PermissionKind};
 use etcd_operator_types::KeeperPhase;
 
-use super::binaries::etcd_bin;
-use super::host::port;
 use super::node::Node;
-use super::pki;
 use super::plain::Plain;
+use super::{etcd_bin, pki, port};
 use crate::wait::{PATIENCE, wait_for};
 
 /// The timeout of a call that can be retried.

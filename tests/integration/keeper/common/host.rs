@@ -1,43 +1,24 @@
-//! The test machine's ports, processes and files.
+//! The test machine's processes and files.
 
 use std::fs;
-use std::path::Path;
-use std::process::Command;
+use std::path::{Path, PathBuf};
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use super::wait_for;
-
-/// A port that nothing listens on.
-pub fn port() -> u16 {
-    crate::ports::reserve(1)
-}
-
-/// Sends a signal, and returns whether it was sent. After SIGSTOP it waits until the process
-/// has stopped: the other threads keep running until the one that got the signal is scheduled.
-pub fn kill(pid: u32, signal: Signal) -> bool {
-    let process = Pid::from_raw(i32::try_from(pid).unwrap()).unwrap();
-    let is_sent = kill_process(process, signal).is_ok();
-    if signal == Signal::STOP {
-        wait_for("the process to stop", || format!("PID {pid}"), || is_stopped(pid).then_some(()));
-    }
-    is_sent
-}
-
-/// Whether each thread of a process is stopped or has exited.
-fn is_stopped(pid: u32) -> bool {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else { return true };
-    threads.flatten().all(|thread| {
-        let status = fs::read_to_string(thread.path().join("status")).unwrap_or_default();
-        let state = status.lines().find_map(|line| line.strip_prefix("State:\t"));
-        state.is_none_or(|state| state.starts_with(['T', 't', 'Z', 'X']))
-    })
+/// The keeper crate's example, which cargo builds next to this test.
+pub fn keeper_bin() -> PathBuf {
+    let test = std::env::current_exe().unwrap();
+    let path = test.ancestors().nth(2).unwrap().join("examples").join("keeper");
+    assert!(path.is_file(), "{} is missing: cargo build --workspace --examples", path.display());
+    path
 }
 
 /// The PIDs of a process's children.
 pub fn children(pid: u32) -> Vec<u32> {
-    let found = Command::new("pgrep").args(["--parent", &pid.to_string()]).output().unwrap();
-    String::from_utf8(found.stdout).unwrap().lines().map(|pid| pid.parse().unwrap()).collect()
+    let parent = format!("\nPPid:\t{pid}\n");
+    let is_child = |other: &u32| {
+        fs::read_to_string(format!("/proc/{other}/status")).is_ok_and(|text| text.contains(&parent))
+    };
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).filter(is_child).collect()
 }
 
 /// Whether this process is the etcd on this data. The PID may have been reused.

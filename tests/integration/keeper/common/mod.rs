@@ -1,15 +1,14 @@
 //! Real etcds on loopback, with TLS, under real keepers. Dropping a fixture kills its processes.
 
 mod bed;
-mod binaries;
 mod host;
 mod node;
-pub mod pki;
 mod plain;
 
 pub use bed::Bed;
-pub use binaries::{etcd_bin, keeper_bin, other_etcd};
-pub use host::{copy_dir, is_etcd, kill, port};
+pub use etcd_operator_test_etcd::ports::port;
+pub use etcd_operator_test_etcd::{etcd_bin, kill, other_etcd, pki};
+pub use host::{copy_dir, is_etcd, keeper_bin};
 pub use node::Node;
 pub use plain::{Plain, plain_flags};
 

@@ -14,8 +14,8 @@ use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
 use super::bed::Bed;
-use super::binaries::{etcd_bin, keeper_bin};
-use super::host::{children, is_etcd, kill, port};
+use super::host::{children, is_etcd, keeper_bin};
+use super::{etcd_bin, kill, port};
 use crate::wait::{PATIENCE, wait_for};
 
 /// A node with a keeper.

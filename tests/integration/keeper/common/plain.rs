@@ -7,8 +7,7 @@ use std::process::{Child, Command, Stdio};
 use rustix::process::Signal;
 
 use super::bed::Bed;
-use super::binaries::etcd_bin;
-use super::host::{kill, port};
+use super::{etcd_bin, kill, port};
 
 /// Plain etcd without a keeper.
 pub struct Plain {

@@ -4,19 +4,37 @@ use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 
+use etcd_client::{Certificate, ConnectOptions, Identity, TlsOptions};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose, SanType,
 };
 
+/// A certificate authority.
 pub struct Ca {
+    /// Its certificate, in PEM.
     pub certificate: String,
     /// Its key, in PEM.
     pub key: String,
-    issuer: Issuer<'static, KeyPair>,
+    /// Signs further certificates.
+    pub issuer: Issuer<'static, KeyPair>,
+}
+
+impl Default for Ca {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Clone for Ca {
+    fn clone(&self) -> Self {
+        let issuer = Issuer::new(authority(), KeyPair::from_pem(&self.key).unwrap());
+        Self { certificate: self.certificate.clone(), key: self.key.clone(), issuer }
+    }
 }
 
 impl Ca {
+    /// A CA with a new key.
     pub fn new() -> Self {
         let key = KeyPair::generate().unwrap();
         let params = authority();
@@ -83,6 +101,16 @@ impl Ca {
             fs::write(pki.join(format!("{name}.key")), key.serialize_pem()).unwrap();
         }
     }
+}
+
+/// The options of a client with the certificate that [`Ca::write`] has put into this directory.
+pub fn client_options(pki: &Path) -> ConnectOptions {
+    let _ = rustls::crypto::ring::default_provider().install_default();
+    let read = |name: &str| fs::read(pki.join(name)).unwrap();
+    let tls = TlsOptions::new()
+        .ca_certificate(Certificate::from_pem(read("ca.crt")))
+        .identity(Identity::from_pem(read("client.crt"), read("client.key")));
+    ConnectOptions::new().with_tls(tls)
 }
 
 fn authority() -> CertificateParams {
