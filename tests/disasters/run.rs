@@ -12,7 +12,7 @@ use crate::sequence::{Encryption, Event, Recovery, Sequence};
 use crate::world::{PORTS, World};
 use crate::{oracle, ports};
 
-/// A sequence mostly waits: for an election, for the recorder's next segment, and for the keeper.
+/// A sequence mostly waits: for the recorder's next segment, and for the keeper.
 const LANES_PER_CORE: usize = 12;
 /// Each lane runs up to four etcds, which must fit into memory.
 const MOST_LANES: usize = 40;

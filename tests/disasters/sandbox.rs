@@ -33,7 +33,7 @@ pub struct Sandbox {
 pub struct Process {
     child: Child,
     stdout: PathBuf,
-    stderr: PathBuf,
+    pub stderr: PathBuf,
 }
 
 /// The result of a command.

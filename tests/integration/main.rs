@@ -11,6 +11,7 @@
 
 mod agent;
 mod api;
+mod api_server;
 mod backup;
 mod chains;
 mod docs;

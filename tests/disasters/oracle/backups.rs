@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::path::Path;
 
-use etcd_operator_test_etcd::etcd_bin;
+use etcd_operator_test_etcd::{Timeouts, etcd_bin};
 
 use super::Oracle;
 use crate::bbolt::Database;
@@ -232,7 +232,10 @@ impl Oracle<'_> {
         let found = match reader {
             Reader::Get => Database::read(&file).keyspace(),
             Reader::Restore => {
-                let served = spare.start_etcd(self.world.sandbox, membership).client.keyspace();
+                let served = spare
+                    .start_etcd(self.world.sandbox, membership, Timeouts::SoleVoter)
+                    .client
+                    .keyspace();
                 std::fs::remove_dir_all(spare.data_dir()).unwrap();
                 served
             }

@@ -4,13 +4,13 @@ use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
-use etcd_client::{Certificate, ConnectOptions, Error, GetOptions, Identity, KeyValue, TlsOptions};
+use etcd_client::{Error, GetOptions, KeyValue};
 use tokio::runtime::Runtime;
 
 use crate::poll::wait_for;
 use crate::truth::{Keyspace, Record};
 
-/// Longer than etcd's own timeout of a request.
+/// A request that etcd has dropped is repeated after this time.
 const ATTEMPT: Duration = Duration::from_secs(20);
 
 pub struct Client {
@@ -20,11 +20,7 @@ pub struct Client {
 
 impl Client {
     pub fn new(url: &str, pki: &Path) -> Self {
-        let read = |name: &str| std::fs::read(pki.join(name)).unwrap();
-        let tls = TlsOptions::new()
-            .ca_certificate(Certificate::from_pem(read("ca.crt")))
-            .identity(Identity::from_pem(read("client.crt"), read("client.key")));
-        let options = ConnectOptions::new().with_tls(tls).with_timeout(ATTEMPT);
+        let options = crate::pki::client_options(pki).with_timeout(ATTEMPT);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let etcd = runtime.block_on(etcd_client::Client::connect([url], Some(options))).unwrap();
         Self { etcd, runtime }

@@ -15,6 +15,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use etcd_client::CompactionOptions;
+use etcd_operator_test_etcd::{Timeouts, elect};
 
 use self::backup::Backup;
 use self::client::{Client, tolerate};
@@ -189,15 +190,23 @@ impl<'a> World<'a> {
     }
 
     fn start_members(&mut self) {
+        let timeouts = Timeouts::for_voters(self.members.len());
         for index in 0..self.members.len() {
             let flags = self.members[index].membership_flags(&self.members, self.lineage);
             let node = &mut self.members[index];
             if node.etcd.is_none() && !node.data.is_off {
-                node.etcd = Some(node.start_etcd(self.sandbox, flags));
+                node.etcd = Some(node.start_etcd(self.sandbox, flags, timeouts));
             }
         }
+        self.ensure_leader();
         self.read_new_states();
         self.members.iter().filter(|node| node.etcd.is_some()).for_each(Node::trim_log);
+    }
+
+    fn ensure_leader(&self) {
+        if self.members.len() > 1 {
+            elect(&Vec::from_iter(self.members.iter().filter_map(Node::as_voter)));
+        }
     }
 
     /// Tells the nodes of a cluster that is new or restored.
@@ -212,7 +221,7 @@ impl<'a> World<'a> {
         self.members[index].etcd = None;
         self.members[index].data.is_off = true;
         if self.is_serving() {
-            // This waits for a leader.
+            self.ensure_leader();
             self.read_new_states();
         }
     }

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_node::contract::{FORMAT, Paths, Run, State};
 use etcd_operator_node::render::tls_flags;
-use etcd_operator_test_etcd::etcd_bin;
+use etcd_operator_test_etcd::{Timeouts, Voter, etcd_bin};
 use serde_json::json;
 
 use super::client::Client;
@@ -142,7 +142,19 @@ impl Node {
         ]
     }
 
-    pub fn start_etcd(&self, sandbox: &Sandbox, mut flags: Vec<String>) -> Etcd {
+    /// Returns `None` unless its etcd runs.
+    pub fn as_voter(&self) -> Option<Voter> {
+        let log = self.etcd.as_ref()?.process.stderr.clone();
+        Some(Voter { peer_url: self.url(Port::Peer), pki: self.paths.pki(), log })
+    }
+
+    pub fn start_etcd(
+        &self,
+        sandbox: &Sandbox,
+        mut flags: Vec<String>,
+        timeouts: Timeouts,
+    ) -> Etcd {
+        flags.extend(timeouts.flags().map(|(name, value)| format!("--{name}={value}")));
         flags.extend(tls_flags(&self.paths.pki()));
         flags.extend([
             format!("--data-dir={}", self.data_dir().display()),
@@ -154,7 +166,6 @@ impl Node {
             "--enable-grpc-gateway=false".into(),
             // The page cache outlives a killed process.
             "--unsafe-no-fsync".into(),
-            "--log-level=error".into(),
         ]);
         let database_at_start = fs::read(self.database()).ok();
         let mut process = sandbox.spawn(&etcd_bin("etcd"), &flags);

@@ -35,13 +35,17 @@ impl Timeouts {
         }
     }
 
+    /// Whether a starting member skips most of its first timeout: `--initial-election-tick-advance`.
+    pub fn advances_ticks(self) -> bool {
+        self != Self::Stable
+    }
+
     /// The names and values of etcd's flags.
     pub fn flags(self) -> [(&'static str, String); 3] {
         [
             ("heartbeat-interval", self.heartbeat_ms().to_string()),
             ("election-timeout", self.election_ms().to_string()),
-            // By default a starting member skips most of its first timeout.
-            ("initial-election-tick-advance", (self != Self::Stable).to_string()),
+            ("initial-election-tick-advance", self.advances_ticks().to_string()),
         ]
     }
 }

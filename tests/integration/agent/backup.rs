@@ -5,10 +5,11 @@ use etcd_operator_api::member::{BackupReport, BackupTaken, EtcdMember, EtcdMembe
 use etcd_operator_backup::Store;
 use etcd_operator_backup::history::Catalog;
 use etcd_operator_bed::small_disk::SmallDisk;
+use etcd_operator_test_etcd::Member;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::harness::{Bed, Etcd};
+use super::harness::Bed;
 use super::{MEMBER, seat, spec};
 use crate::backup::common::incompressible;
 use crate::wait::PATIENCE;
@@ -20,10 +21,10 @@ fn backup_request(id: &str, keep: u32, timeout_seconds: u64) -> serde_json::Valu
 }
 
 /// Creates a member whose client URL is that of `etcd`.
-async fn create_member_at(bed: &Bed, etcd: &Etcd) {
+async fn create_member_at(bed: &Bed, etcd: &Member) {
     let status = bed.client(etcd).await.status(PATIENCE).await.unwrap();
     let mut seat = seat();
-    seat.order.client_url.clone_from(&etcd.endpoint);
+    seat.order.client_url.clone_from(&etcd.url);
     seat.order.cluster_id = Some(status.cluster_id.to_string());
     bed.create(MEMBER, EtcdMemberSpec { seat: Some(seat), ..spec(Role::Member) }).await;
     bed.certify(MEMBER).await;
@@ -47,7 +48,7 @@ fn report(member: &EtcdMember, id: &str) -> Option<BackupReport> {
 async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
     let bed = Bed::up().await;
     let agent = bed.agent();
-    let boot = bed.boot().await;
+    let boot = bed.boot();
     let client = bed.client(&boot).await;
     for n in 0..100 {
         client.put(&format!("key-{n}"), vec![b'x'; 1000], PATIENCE).await.unwrap();
@@ -75,14 +76,14 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
     assert_eq!(mode & 0o777, 0o700, "only root may read backups");
 
     // With etcd paused, the run times out, and no agent retries it.
-    boot.process.signal(Signal::STOP);
+    boot.signal(Signal::STOP);
     bed.patch(MEMBER, backup_request("run-4", 2, 1)).await;
     let reported = report(&wait_for_report("run-4").await, "run-4").unwrap();
     assert!(
         reported.taken.is_none() && reported.message.contains("timeoutInSecond"),
         "{reported:?}"
     );
-    boot.process.signal(Signal::CONT);
+    boot.signal(Signal::CONT);
     drop(agent);
     let leftover = dir.join("20200101T000000Z-killed.db.zst#1");
     std::fs::write(&leftover, "of an agent that was killed").unwrap();
@@ -109,7 +110,7 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
 #[ignore = "needs etcd, Kubernetes and root"]
 async fn a_lower_retention_frees_space_for_the_next_backup() {
     let bed = Bed::up().await;
-    let boot = bed.boot().await;
+    let boot = bed.boot();
     let client = bed.client(&boot).await;
     for (n, value) in incompressible(40 << 20).chunks(1 << 20).enumerate() {
         client.put(&format!("key-{n}"), value.to_vec(), PATIENCE).await.unwrap();
@@ -134,7 +135,7 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn a_copy_has_the_limits_of_its_request_and_outlives_its_recorder_until_it_expires() {
     let bed = Bed::up().await;
-    let (_agent, boot) = (bed.agent(), bed.boot().await);
+    let (_agent, boot) = (bed.agent(), bed.boot());
     bed.client(&boot).await.put("key", vec![b'x'], PATIENCE).await.unwrap();
     create_member_at(&bed, &boot).await;
     let copy = async |what: &str, is_it: fn(&Recording) -> bool| {

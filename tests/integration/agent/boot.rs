@@ -5,18 +5,19 @@ use std::os::unix::process::ExitStatusExt as _;
 use etcd_operator_api::member::{
     BootDrain, BootDrainStep, BootSpec, EtcdMember, EtcdMemberSpec, Role,
 };
+use etcd_operator_test_etcd::Member;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::harness::{Bed, Etcd};
+use super::harness::Bed;
 use super::spec;
-use crate::wait::{PATIENCE, eventually, wait_for};
+use crate::wait::{PATIENCE, eventually};
 
 const BOOT: &str = "kube-etcd--boot";
 
-fn boot_spec(boot: &Etcd) -> EtcdMemberSpec {
+fn boot_spec(boot: &Member) -> EtcdMemberSpec {
     let boot = BootSpec {
-        client_endpoint: boot.endpoint.clone(),
+        client_endpoint: boot.url.clone(),
         snapshot: None,
         drain: None,
         tombstone: None,
@@ -38,9 +39,9 @@ async fn wait_for_journal(bed: &Bed, step: &str) {
 
 /// Starts boot etcd and a second voter, signs the boot EtcdMember's CSR, and returns a drain
 /// request.
-async fn two_voters(bed: &Bed) -> (Etcd, Etcd, BootDrain) {
-    let boot = bed.boot().await;
-    let second = bed.second(&boot).await;
+async fn two_voters(bed: &Bed) -> (Member, Member, BootDrain) {
+    let boot = bed.boot();
+    let second = bed.second(&boot);
     bed.create(BOOT, boot_spec(&boot)).await;
     bed.certify(BOOT).await;
     let list = bed.client(&second).await.member_list(PATIENCE).await.unwrap();
@@ -49,7 +50,7 @@ async fn two_voters(bed: &Bed) -> (Etcd, Etcd, BootDrain) {
         id: "d1".into(),
         member_id: member.id.to_string(),
         cluster_id: list.cluster_id.to_string(),
-        peers: vec![second.endpoint.clone()],
+        peers: vec![second.url.clone()],
     };
     (boot, second, drain)
 }
@@ -86,8 +87,7 @@ async fn boot_etcd_is_saved_drained_and_fenced_and_its_kill_needs_no_api() {
     wait_for_journal(&bed, "Signalled").await;
     bed.api_server.signal(Signal::STOP);
     at_second.member_remove(boot_id).await.unwrap();
-    let exit =
-        wait_for("boot etcd to exit", String::new, || boot.process.child.try_wait().unwrap());
+    let exit = boot.wait_for_exit();
     assert_eq!(
         exit.signal(),
         Some(Signal::KILL.as_raw()),
@@ -110,8 +110,8 @@ async fn boot_etcd_is_saved_drained_and_fenced_and_its_kill_needs_no_api() {
 }
 
 /// Also asks the agent to count the clients of boot etcd.
-async fn take_and_check_snapshot(bed: &Bed, boot: &Etcd) {
-    let address = boot.endpoint.trim_start_matches("https://");
+async fn take_and_check_snapshot(bed: &Bed, boot: &Member) {
+    let address = boot.url.trim_start_matches("https://");
     bed.patch(BOOT, json!({ "boot": { "snapshot": "s1" }, "countClients": [address] })).await;
     let member = bed
         .wait(BOOT, "the snapshot", |member| {
@@ -152,11 +152,11 @@ async fn set_and_check_tombstone(bed: &Bed) {
     .await;
     assert!(bed.path("boot").is_file());
     assert!(bed.path("boot.removed-by-etcd-operator/member").is_dir());
-    assert!(bed.refuses_to_start(&bed.path("boot")), "an etcd started on the tombstone");
+    bed.assert_refuses_to_start(&bed.path("boot"));
     // If the directory cannot be renamed, the tombstone replaces `member` inside it.
     std::fs::create_dir(bed.path("other")).unwrap();
     std::fs::copy(bed.path("boot"), bed.path("other/member")).unwrap();
-    assert!(bed.refuses_to_start(&bed.path("other")), "an etcd started on the tombstone");
+    bed.assert_refuses_to_start(&bed.path("other"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -182,7 +182,9 @@ async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
 async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     let bed = Bed::up().await;
     let agent = bed.agent();
-    let (mut boot, second, drain) = two_voters(&bed).await;
+    let (boot, second, drain) = two_voters(&bed).await;
+    // A draining member does not hand over its leadership until its clients have gone.
+    boot.etcdctl(&["move-leader", &format!("{:x}", second.id())]);
     let at_boot = bed.client(&boot).await;
     let _watch = at_boot.hold_watch().await.unwrap();
     bed.patch(BOOT, json!({ "boot": { "drain": drain } })).await;
@@ -192,7 +194,7 @@ async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     bed.client(&second).await.member_remove(drain.member_id.parse().unwrap()).await.unwrap();
     let _next = bed.agent();
     wait_for_journal(&bed, "Gone").await;
-    assert!(!boot.process.running(), "boot was killed");
+    assert!(!boot.is_running(), "boot was killed");
     assert!(!bed.path("manifests/boot-etcd.yaml").exists());
     bed.api_server.signal(Signal::CONT);
     bed.wait(BOOT, "the end of the drain", |member| {

@@ -6,7 +6,6 @@
 mod backup;
 mod boot;
 mod harness;
-mod process;
 
 use std::time::Duration;
 
@@ -231,17 +230,14 @@ async fn the_node_is_not_changed_without_the_api_and_is_repaired_with_it() {
     let manifest = bed.path("manifests/etcd-kube-etcd.yaml");
     eventually("the manifest is written", || async { manifest.exists() }).await;
 
-    bed.api_server.signal(Signal::KILL);
-    while bed.api_server.running() {
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    bed.api_server.stop();
     // An admin recovers the cluster by hand. The agent notices a broken watch at once.
     tokio::time::sleep(Duration::from_secs(1)).await;
     std::fs::remove_file(&manifest).unwrap();
     tokio::time::sleep(Duration::from_secs(4)).await;
     assert!(!manifest.exists(), "the agent applied a stale spec");
 
-    bed.restart_api_server().await;
+    bed.api_server.start();
     eventually("the manifest is restored", || async { manifest.exists() }).await;
     bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
     bed.wait(MEMBER, "the new nonce", |member| {

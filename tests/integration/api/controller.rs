@@ -8,7 +8,7 @@ use crate::wait::wait_for_text;
 
 /// Runs the real controller against EtcdClusters that have no CA.
 pub fn controllers_serve_metrics_and_probes(api: &Api) {
-    let port = api.port + 5;
+    let port = crate::ports::reserve(5);
     let mut first = start_controller(api, port, "first");
     // The pivot of this cluster is complete.
     let blocked = concat!(

@@ -1,10 +1,13 @@
 //! An API server on loopback, and kubectl to talk to it.
 
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
+use etcd_operator_test_etcd::temp_dir;
 use serde_json::{Value, json};
+
+use crate::api_server::{ApiServer, kube_bin};
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -13,34 +16,15 @@ pub type Rejection = (&'static str, Value, &'static str);
 
 /// An API server and its etcd, which are stopped when the test finishes.
 pub struct Api {
+    pub server: ApiServer,
     pub folder: tempfile::TempDir,
     pub kubectl: PathBuf,
-    /// The first of the ports that `loopback.sh` uses.
-    pub port: u16,
 }
 
 impl Api {
     pub fn up() -> Self {
-        let bin = std::env::var("KUBE_BIN")
-            .expect("KUBE_BIN: the folder that tests/tools.sh kubernetes prints");
-        let api = Self {
-            folder: tempfile::tempdir().unwrap(),
-            kubectl: Path::new(&bin).join("kubectl"),
-            port: crate::ports::reserve(10),
-        };
-        api.loopback("up");
-        api
-    }
-
-    fn loopback(&self, verb: &str) {
-        let script = Path::new(ROOT).join("tests/witness/loopback.sh");
-        let status = Command::new(script)
-            .arg(verb)
-            .arg(self.folder.path())
-            .env("LOOPBACK_PORT", self.port.to_string())
-            .status()
-            .unwrap();
-        assert!(status.success(), "loopback.sh {verb}");
+        let folder = temp_dir();
+        Self { server: ApiServer::started(folder.path()), folder, kubectl: kube_bin("kubectl") }
     }
 
     pub fn kubectl(&self, args: &[&str], input: Option<&Value>) -> Output {
@@ -60,13 +44,12 @@ impl Api {
 
     /// Runs kubectl with a token and without the admin's certificate, which would take precedence.
     pub fn as_token(&self, token: &str, args: &[&str]) -> Output {
-        let server = format!("https://127.0.0.1:{}", self.port + 2);
         let ca = self.folder.path().join("ca.crt");
         Command::new(&self.kubectl)
             .args([
                 "--kubeconfig=/dev/null",
                 "--server",
-                &server,
+                &self.server.url,
                 "--certificate-authority",
                 ca.to_str().unwrap(),
                 "--token",
@@ -108,12 +91,6 @@ impl Api {
         let error = String::from_utf8_lossy(&out.stderr).into_owned();
         assert!(!out.status.success(), "kubectl {args:?} was accepted: {input:?}");
         assert!(error.contains(message), "kubectl {args:?}: wanted {message:?} in {error}");
-    }
-}
-
-impl Drop for Api {
-    fn drop(&mut self) {
-        self.loopback("down");
     }
 }
 

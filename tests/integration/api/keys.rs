@@ -35,19 +35,6 @@ fn api_with_crds() -> Api {
     api
 }
 
-/// Runs etcdctl on the API server's etcd.
-fn etcdctl(api: &Api, args: &[&str]) {
-    let output = Command::new(etcd_bin("etcdctl"))
-        .current_dir(api.folder.path())
-        .arg(format!("--endpoints=https://127.0.0.1:{}", api.port))
-        .args(["--cacert=ca.crt", "--cert=admin.crt", "--key=admin.key"])
-        .args(["dial-timeout", "command-timeout"].map(timeout_flag))
-        .args(args)
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{output:?}");
-}
-
 fn object(kind: &str, name: &str, spec: Value) -> Value {
     let mut object = cluster(name, spec);
     object["kind"] = kind.into();
@@ -114,7 +101,7 @@ fn the_keys_are_never_requested_for_a_recipient_that_the_cluster_may_hold() {
     api.create(&object("EtcdMember", "kube-etcd-cp1", member));
     let backup = json!({"clusterName": "kube-etcd", "backupPolicy": {"schedule": "@daily"}});
     api.create(&object("EtcdBackup", "nightly", backup));
-    let _controller = start_controller(&api, api.port + 5, "only");
+    let _controller = start_controller(&api, crate::ports::port(), "only");
 
     wait_for_text("the missing Secret is reported", status, |text| text.contains("etcd-backup"));
     assert_eq!(requested(), "");
@@ -125,10 +112,10 @@ fn the_keys_are_never_requested_for_a_recipient_that_the_cluster_may_hold() {
 
     // The API server responds with an internal error to a read of what it cannot decrypt.
     let stored = "/registry/secrets/kube-system/etcd-backup";
-    etcdctl(&api, &["put", stored, "k8s:enc:aescbc:v1:gone:data"]);
+    api.server.etcd.etcdctl(&["put", stored, "k8s:enc:aescbc:v1:gone:data"]);
     wait_for_text("the failure is reported", status, |text| text.contains("cannot read Secret"));
     assert_eq!(requested(), outside.public, "a failed read leaves the earlier request");
-    etcdctl(&api, &["del", stored]);
+    api.server.etcd.etcdctl(&["del", stored]);
     wait_for_text("the Secret is missing", status, |text| text.contains("etcd-backup not found"));
     assert_eq!(requested(), "");
     set_identity(&inside.private);

@@ -8,6 +8,7 @@ use std::path::Path;
 use etcd_operator_bed::small_disk::SmallDisk;
 use etcd_operator_node::control_plane::{ApiServerError, STATIC_PODS, restart_api_servers};
 
+use super::harness::Machine as _;
 use super::kubeadm_node::{AMPLE_MIB, KubeadmNode, Lost, MANIFESTS, PODS, STOPPED, TIGHT_MIB};
 use crate::keeper::common::{port, wait_for};
 

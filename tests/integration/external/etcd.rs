@@ -1,11 +1,12 @@
 //! A member of an etcd that its administrator runs by hand.
 
 use std::path::Path;
-use std::process::Command;
 
-use super::installation::{Installation, NAMESPACE, Process};
+use etcd_operator_test_etcd::{Member, Timeouts};
+
+use super::installation::{Installation, NAMESPACE};
 use crate::install::harness::{ROOT, Run, Shell};
-use crate::wait::{timeout_flag, wait_for};
+use crate::wait::timeout_flag;
 
 /// The flag with the private key of [`RECIPIENT`].
 pub const IDENTITY: &str =
@@ -13,18 +14,23 @@ pub const IDENTITY: &str =
 pub const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
 
 pub struct Etcd<'a> {
-    process: Option<Process>,
+    member: Member,
     installation: &'a Installation,
     /// The directory with its data and its certificates.
     pub shell: Shell,
-    /// Its address, which is also its name.
-    ip: String,
 }
 
 impl<'a> Etcd<'a> {
-    /// A member at `127.0.0.HOST` that has not started.
+    /// A member at `127.0.0.HOST` that has not started. Its address is also its name.
     pub fn new(installation: &'a Installation, host: u8) -> Self {
-        Self { process: None, installation, shell: Shell::new(), ip: format!("127.0.0.{host}") }
+        let ip = format!("127.0.0.{host}");
+        let url = |port: u16| format!("http://{ip}:{port}");
+        let mut member =
+            Member::at(&ip, &url(installation.client_port), &url(installation.peer_port));
+        let shell = Shell::new();
+        member.set_flag("data-dir", shell.path("data").display());
+        member.set_timeouts(Timeouts::Stable);
+        Self { member, installation, shell }
     }
 
     /// A running cluster of one member, without TLS.
@@ -37,7 +43,10 @@ impl<'a> Etcd<'a> {
     /// Makes a new CA. From its next start on, the member requires a client certificate of that CA.
     pub fn issue_certificates(&self) {
         self.shell
-            .run(&format!("{ROOT}/tests/fixtures/kubespray/certificates.sh . cp1 {}", self.ip))
+            .run(&format!(
+                "{ROOT}/tests/fixtures/kubespray/certificates.sh . cp1 {}",
+                self.member.name
+            ))
             .ok();
     }
 
@@ -53,49 +62,41 @@ impl<'a> Etcd<'a> {
     }
 
     pub fn url(&self) -> String {
-        format!("{}://{}:{}", self.scheme(), self.ip, self.installation.client_port)
+        format!("{}://{}:{}", self.scheme(), self.member.name, self.installation.client_port)
     }
 
     /// Starts the member, or kills and restarts it.
     pub fn start(&mut self) {
-        self.start_with(&format!("--initial-cluster {}", self.as_peer()));
+        self.member.stop();
+        self.configure();
+        self.member.start_alone();
     }
 
     /// Adds a voter to this cluster of one.
     pub fn add_member(&self, host: u8) -> Self {
         let mut new = Self::new(self.installation, host);
-        self.ctl(&format!("member add {} --peer-urls {}", new.ip, new.peer_url())).ok();
-        let both = format!("{},{}", self.as_peer(), new.as_peer());
-        new.start_with(&format!("--initial-cluster-state existing --initial-cluster {both}"));
+        new.configure();
+        new.member.join_anew(&self.member);
         new
     }
 
-    /// etcd refuses a removal for some seconds after a member has joined.
+    /// Takes the leadership from the other member, and removes it.
     pub fn remove_member(&self, old: Self) {
-        self.until("the member is removed", || {
-            let list = self.ctl("member list");
-            let Some(entry) = list.stdout.lines().find(|line| line.contains(&old.peer_url()))
-            else {
-                return list.code == 0;
-            };
-            self.ctl(&format!("member remove {}", entry.split(',').next().unwrap()));
-            false
-        });
-        drop(old);
-        self.until_healthy();
+        old.ctl(&format!("move-leader {:x}", self.member.id())).ok();
+        self.ctl(&format!("member remove {:x}", old.member.id())).ok();
     }
 
     /// Replaces the data with a backup's, and starts on it. The token decides the cluster's ID.
     pub fn restore(&mut self, backup: &Path, token: &str) {
-        self.process = None;
+        self.member.stop();
         let script = format!(
             "rm -rf data; etcd-operator snapshot restore {} data {IDENTITY} \
              --etcdutl $ETCD_BIN/etcdutl -- --name {} --initial-cluster {} \
              --initial-advertise-peer-urls {} --initial-cluster-token {token}",
             backup.display(),
-            self.ip,
-            self.as_peer(),
-            self.peer_url()
+            self.member.name,
+            self.member.as_peer(),
+            self.member.peer
         );
         self.shell.run(&script).ok();
         self.start();
@@ -120,32 +121,17 @@ impl<'a> Etcd<'a> {
     }
 
     /// Every member also advertises a URL that the controller must not follow.
-    fn start_with(&mut self, cluster_flags: &str) {
-        self.process = None;
-        let mut command = Command::new(format!("{}/etcd", std::env::var("ETCD_BIN").unwrap()));
+    fn configure(&mut self) {
+        let url = self.url();
         let forbidden = self.installation.forbidden_url(self.scheme());
-        command
-            .current_dir(self.shell.path(""))
-            .args(["--name", &self.ip, "--data-dir", "data"])
-            .args(["--listen-client-urls", &self.url()])
-            .args(["--advertise-client-urls", &format!("{},{forbidden}", self.url())])
-            .args(["--listen-peer-urls", &self.peer_url()])
-            .args(["--initial-advertise-peer-urls", &self.peer_url()])
-            .args(cluster_flags.split(' '));
+        self.member.set_flag("listen-client-urls", &url);
+        self.member.set_flag("advertise-client-urls", format!("{url},{forbidden}"));
         if self.has_tls() {
-            command.args(["--client-cert-auth", "--trusted-ca-file", "ca.pem"]);
-            command.args(["--cert-file", "member-cp1.pem", "--key-file", "member-cp1-key.pem"]);
+            self.member.set_flag("client-cert-auth", "true");
+            self.member.set_flag("trusted-ca-file", self.shell.path("ca.pem").display());
+            self.member.set_flag("cert-file", self.shell.path("member-cp1.pem").display());
+            self.member.set_flag("key-file", self.shell.path("member-cp1-key.pem").display());
         }
-        self.process = Some(Process::start(&mut command, self.shell.path("log")));
-        self.until_healthy();
-    }
-
-    fn until_healthy(&self) {
-        self.until("etcd serves", || self.ctl("endpoint health").code == 0);
-    }
-
-    fn until(&self, what: &str, condition: impl Fn() -> bool) {
-        wait_for(what, || self.shell.run("tail log").stdout, || condition().then_some(()));
     }
 
     fn has_tls(&self) -> bool {
@@ -154,14 +140,6 @@ impl<'a> Etcd<'a> {
 
     fn scheme(&self) -> &'static str {
         if self.has_tls() { "https" } else { "http" }
-    }
-
-    fn peer_url(&self) -> String {
-        format!("http://{}:{}", self.ip, self.installation.peer_port)
-    }
-
-    fn as_peer(&self) -> String {
-        format!("{}={}", self.ip, self.peer_url())
     }
 }
 

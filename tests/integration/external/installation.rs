@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use etcd_operator_bed::stores::{BUCKET, ID, SECRET, Server};
+use etcd_operator_test_etcd::http;
 use serde_json::{Value, json};
 
 use crate::install::harness::{CONTROLLER, Cluster, ROOT};
@@ -106,8 +107,8 @@ impl Installation {
     }
 
     pub fn metrics(&self) -> String {
-        let url = format!("http://127.0.0.1:{}/metrics", self.metrics_port);
-        self.cluster.run(&format!("curl -fsS --noproxy '*' {url}")).ok()
+        let url = format!("http://127.0.0.1:{}", self.metrics_port);
+        http::Server { url: &url, certificate: None }.get("/metrics").unwrap().body
     }
 
     pub fn assert_stayed_within_its_permissions(&self) {

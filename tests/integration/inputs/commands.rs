@@ -4,6 +4,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::sync::mpsc;
 
+use etcd_operator_test_etcd::Member;
+use etcd_operator_test_etcd::pki::Ca;
 use serde_json::Value;
 
 use crate::install::harness::{Cluster, ROOT, Shell};
@@ -16,13 +18,8 @@ const CLIENT: &str =
 #[ignore = "needs etcd and Kubernetes; soak"]
 fn snapshots_of_other_tools_are_read_or_rejected_with_advice() {
     let cluster = Cluster::empty();
-    let described: Value =
-        serde_json::from_slice(&std::fs::read(cluster.shell.path("api/bed.json")).unwrap())
-            .unwrap();
-    let endpoint = described["boot"]["clientEndpoint"].as_str().unwrap();
-    let run = |line: &str| {
-        cluster.run(&format!("PATH=$({ROOT}/tests/tools.sh etcd):$PATH; {CLIENT}; {line}"))
-    };
+    let endpoint = &cluster.server.etcd.url;
+    let run = |line: &str| cluster.run(&format!("PATH=$ETCD_BIN:$PATH; {CLIENT}; {line}"));
     let operator = |line: &str| run(&format!("etcd-operator snapshot {line}"));
 
     run(&format!(
@@ -175,14 +172,18 @@ fn the_api_is_reached_with_the_certificates_with_which_kubectl_reaches_it() {
 #[ignore = "needs etcd; soak"]
 fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
     let shell = Shell::new();
-    let bed = Bed::new();
-    bed.ca.write(&shell.path("pki"), &["127.0.0.1".parse().unwrap()]);
-    let [secure, plain, peer] = [(); 3].map(|()| crate::ports::reserve(1));
+    let secure = crate::ports::port();
+    let plain = crate::ports::port();
+    let url = format!("https://127.0.0.1:{secure}");
+    let mut etcd = Member::at("m0", &url, &crate::ports::url("http")).with_certificates(&Ca::new());
     let listeners = format!(
         "https://127.0.0.1:{secure},http://127.0.0.1:{plain},unixs://127.0.0.1:0,unix://plain:0"
     );
+    etcd.set_flag("listen-client-urls", listeners);
+    etcd.start_alone();
+    let run = |line: &str| shell.run(&format!("cd {}; {line}", etcd.root.display()));
     let tls = "--cacert=pki/ca.crt --cert=pki/client.crt --key=pki/client.key";
-    let absolute = shell.path("plain:0");
+    let absolute = etcd.root.join("plain:0");
     let saves = [
         format!("127.0.0.1:{secure} {tls}"),
         format!("https://127.0.0.1:{secure}/ {tls}"),
@@ -196,20 +197,9 @@ fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
     .map(|it| {
         format!("etcdctl snapshot save theirs --endpoints={it}; etcd-operator snapshot save . --endpoints={it}")
     });
-    shell
-        .run(&format!(
-            "set -e; PATH=$({ROOT}/tests/tools.sh etcd):$PATH
-             etcd --listen-client-urls={listeners} --advertise-client-urls=http://127.0.0.1:{plain} \
-               --listen-peer-urls=http://127.0.0.1:{peer} --trusted-ca-file=pki/ca.crt \
-               --cert-file=pki/server.crt --key-file=pki/server.key > log 2>&1 &
-             trap \"kill -9 $!\" EXIT
-             etcdctl --endpoints=127.0.0.1:{plain} --command-timeout=5m get any
-             {}",
-            saves.join("\n")
-        ))
-        .ok();
+    run(&format!("PATH=$ETCD_BIN:$PATH; {}", saves.join("\n"))).ok();
     let stopped = format!("https://127.0.0.1:{}", crate::ports::reserve(1));
-    let refused = shell.run(&format!("etcd-operator snapshot save . --endpoint {stopped} {tls}"));
+    let refused = run(&format!("etcd-operator snapshot save . --endpoint {stopped} {tls}"));
     for once in [stopped.as_str(), "Connection refused"] {
         assert_eq!(refused.stderr.matches(once).count(), 1, "{refused:?}");
     }

@@ -3,9 +3,13 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::{Duration, SystemTime};
 
+use etcd_operator_test_etcd::temp_dir;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
+
+use crate::api_server::ApiServer;
 
 pub const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 pub const IMAGE: &str = "registry.example/etcd-operator:v1";
@@ -41,7 +45,7 @@ pub struct Shell(tempfile::TempDir);
 
 impl Shell {
     pub fn new() -> Self {
-        Self(tempfile::tempdir().unwrap())
+        Self(temp_dir())
     }
 
     pub fn path(&self, name: &str) -> PathBuf {
@@ -59,6 +63,8 @@ impl Shell {
             .env("PATH", format!("{operator}:{kubernetes}{}", std::env::var("PATH").unwrap()))
             .env("KUBECONFIG", self.path("api/admin.kubeconfig"))
             .env("KUBECACHEDIR", self.path("cache"))
+            // kubectl and helm then spend less CPU on garbage collection.
+            .env("GOGC", "400")
             .env_remove("KUBERNETES_SERVICE_HOST")
             .output()
             .unwrap();
@@ -72,40 +78,46 @@ impl Shell {
 
     /// Writes `NAME.crt` and `NAME.key`, the key in PKCS#8 form.
     pub fn make_ca(&self, name: &str) {
-        let key = "-newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes";
-        self.run(&format!(
-            "openssl req -x509 {key} -days 30 -subj /CN=etcd-ca -keyout {name}.key -out {name}.crt"
-        ))
-        .ok();
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut params = rcgen::CertificateParams::default();
+        params.distinguished_name.push(rcgen::DnType::CommonName, "etcd-ca");
+        params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        params.not_before = SystemTime::now().into();
+        params.not_after = params.not_before + Duration::from_hours(30 * 24);
+        let certificate = params.self_signed(&key).unwrap();
+        std::fs::write(self.path(&format!("{name}.crt")), certificate.pem()).unwrap();
+        std::fs::write(self.path(&format!("{name}.key")), key.serialize_pem()).unwrap();
     }
 }
 
 pub struct Cluster {
+    pub server: ApiServer,
     pub shell: Shell,
-    port: u16,
 }
 
 impl Cluster {
     /// An API server without nodes, and a CA in `ca.crt` and `ca.key`.
     pub fn empty() -> Self {
-        Self::start("")
+        Self::start(|_server| {})
     }
 
     /// Like [`Self::empty`], with a further admission plugin.
     pub fn with_admission_plugin(name: &str) -> Self {
-        Self::start(&format!("LOOPBACK_ADMISSION={name}"))
+        Self::start(|server| server.flags.push(format!("--enable-admission-plugins={name}")))
     }
 
     /// Like [`Self::empty`], with this quota for etcd's database.
     pub fn with_quota(bytes: u64) -> Self {
-        Self::start(&format!("ETCD_QUOTA_BACKEND_BYTES={bytes}"))
+        Self::start(|server| server.etcd.set_flag("quota-backend-bytes", bytes))
     }
 
-    fn start(environment: &str) -> Self {
-        let cluster = Self { shell: Shell::new(), port: crate::ports::reserve(3) };
-        cluster.loopback(environment, "up").ok();
-        cluster.shell.make_ca("ca");
-        cluster
+    fn start(configure: impl FnOnce(&mut ApiServer)) -> Self {
+        let shell = Shell::new();
+        shell.make_ca("ca");
+        let mut server = ApiServer::new(&shell.path("api"));
+        configure(&mut server);
+        server.start();
+        Self { server, shell }
     }
 
     /// Like [`Self::empty`], with two control-plane nodes, a worker, and a temporary API server on
@@ -133,13 +145,6 @@ impl Cluster {
             "ports": [{"name": "https", "port": 16443}],
         }));
         cluster
-    }
-
-    fn loopback(&self, environment: &str, verb: &str) -> Run {
-        self.run(&format!(
-            "{environment} LOOPBACK_PORT={} {ROOT}/tests/witness/loopback.sh {verb} api",
-            self.port
-        ))
     }
 
     pub fn run(&self, line: &str) -> Run {
@@ -294,12 +299,6 @@ impl Cluster {
                 }],
             },
         }));
-    }
-}
-
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.loopback("", "down");
     }
 }
 

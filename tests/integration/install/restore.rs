@@ -107,10 +107,8 @@ fn create(cluster: &Cluster, kind: &str, name: &str, spec: &Value) {
 
 /// Calls the API server's etcd.
 fn call_etcd<T>(cluster: &Cluster, call: impl AsyncFnOnce(&EtcdClient) -> T) -> T {
-    let read = |name: &str| std::fs::read(cluster.shell.path("api").join(name)).unwrap();
-    let description: Value = serde_json::from_slice(&read("bed.json")).unwrap();
-    let endpoint = description["boot"]["clientEndpoint"].as_str().unwrap();
-    let tls = Tls { ca: read("ca.crt"), cert: read("admin.crt"), key: read("admin.key") };
+    let endpoint = &cluster.server.etcd.url;
+    let tls = Tls::read(&cluster.server.etcd.pki()).unwrap();
     runtime().block_on(async { call(&EtcdClient::new(endpoint, &tls).await.unwrap()).await })
 }
 

@@ -24,7 +24,7 @@ fn applied(bed: &Bed, node: &Node) -> u64 {
 fn change_address(bed: &Bed, node: &mut Node) {
     let to = |url: &str| url.replace("127.0.0.1", "127.0.0.2");
     let flag = format!("--peer-urls={}", to(&node.order.etcd.peer_url));
-    bed.etcdctl(&bed.boot().client, &["member", "update", &node.member_id(), &flag]);
+    bed.etcdctl(&bed.boot().url, &["member", "update", &node.member_id(), &flag]);
     node.change_order(|o| {
         (o.etcd.peer_url, o.etcd.client_url) = (to(&o.etcd.peer_url), to(&o.etcd.client_url));
         o.restart = Some(Restart { id: "moved".into(), unless: Unless::QuorumLost });
@@ -38,7 +38,7 @@ fn assert_moved(bed: &Bed, node: &Node, id: &str) {
     });
     node.wait_ready();
     assert_eq!(node.member_id(), id);
-    bed.etcdctl(&bed.boot().client, &["put", "after", "it moved"]);
+    bed.etcdctl(&bed.boot().url, &["put", "after", "it moved"]);
     let read = bed.etcdctl(&node.client(), &["get", "after"]);
     assert_eq!(read["count"], 1, "{read}");
 }
@@ -72,13 +72,13 @@ fn a_stopped_member_starts_at_the_new_address_and_its_old_mark_still_applies() {
     // Wait for two more marks, with writes in between, so that the mark is beyond the image.
     for _ in 0..2 {
         let version =
-            || bed.etcdctl(&bed.boot().client, &["get", &key])["kvs"][0]["mod_revision"].as_u64();
+            || bed.etcdctl(&bed.boot().url, &["get", &key])["kvs"][0]["mod_revision"].as_u64();
         let seen = version();
         wait_for(
             "a later mark",
             || node.log(),
             || {
-                bed.etcdctl(&bed.boot().client, &["put", "key", "value"]);
+                bed.etcdctl(&bed.boot().url, &["put", "key", "value"]);
                 (version() > seen && applied(&bed, &node) > before + 20).then_some(())
             },
         );

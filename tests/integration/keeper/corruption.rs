@@ -63,7 +63,7 @@ fn flipped_value() -> String {
 #[test]
 #[ignore = "needs etcd; soak; heavy"]
 fn a_member_whose_data_differs_from_its_peers_is_refused_until_it_matches_again() {
-    let bed = Bed::new();
+    let bed = Bed::stable();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));
     write_to_disk(&bed, &nodes[0], &nodes[2]);
     nodes[2].power_off();
@@ -171,7 +171,7 @@ fn a_database_that_is_older_than_the_log_is_distinguished_from_other_exits() {
 
 /// Corrupts one member, waits for etcd's alarm, and makes the controller's calls one by one.
 fn raises_the_alarm_and_accepts_the_controllers_calls(etcd: &Path) {
-    let bed = Bed::new();
+    let bed = Bed::stable();
     let nodes = bed.three_voters(etcd);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = |node: &Node| {

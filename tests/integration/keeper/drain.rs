@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use etcd_operator_node::contract::{DrainStep, OneShot};
+use etcd_operator_test_etcd::http::Server;
 use etcd_operator_types::KeeperPhase;
 
 use super::common::{self, Bed, is_etcd};
@@ -22,10 +23,9 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     let etcd = node.etcd_pid();
     // A watch prolongs the drain, during which the member still votes.
     let watch = bed.watch(&node.client());
-    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert!(!node.log().contains(GRACEFUL_EXIT), "etcd finished its drain: {}", node.log());
     assert!(!is_etcd(etcd, &node.paths.data));
@@ -42,11 +42,10 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
 fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
-    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     // With two voters the removal needs this member's vote. Without it etcd would be restarted.
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
 }
@@ -65,27 +64,15 @@ fn a_member_that_serves_http_on_its_client_port_keeps_its_vote_while_it_drains()
         o.etcd.extra_args.insert("cipher-suites".into(), suites.into());
     });
     node.start_keeper();
-    let mut curl = std::process::Command::new("curl");
-    curl.args([
-        "-s",
-        "--noproxy",
-        "*",
-        "--cacert",
-        "ca.crt",
-        "--cert",
-        "client.crt",
-        "--key",
-        "client.key",
-    ]);
-    curl.arg(format!("{}/health", node.client())).current_dir(node.paths.pki());
-    let mut is_healthy =
-        || String::from_utf8_lossy(&curl.output().unwrap().stdout).contains(r#""health":"true""#);
+    let server =
+        Server { url: &node.client(), certificate: Some(&node.paths.pki().join("client.crt")) };
+    let is_healthy =
+        || server.get("/health").is_ok_and(|page| page.body.contains(r#""health":"true""#));
     common::wait_for("a response over HTTP", || node.log(), || is_healthy().then_some(()));
 
-    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!(state.drain.unwrap().step, DrainStep::Gone, "{}", node.log());
 }
@@ -110,9 +97,9 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
     assert_eq!(node.state().phase, KeeperPhase::Running);
     other.start_keeper();
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
 }
 
 #[test]
@@ -132,7 +119,7 @@ fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
     // A new request shows that the controller is running.
     node.change_order(|o| o.drain = drain("drain-2"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
 }
 
@@ -158,7 +145,7 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
     // A different request is carried out.
     node.change_order(|o| o.drain = drain("drain-2"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
 }
 
@@ -169,7 +156,7 @@ fn no_response_from_the_others_does_not_count_as_a_removal() {
     let mut node = bed.learner("cp1");
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     let state = node.wait_phase(KeeperPhase::Running, "ColdStart");
     assert_eq!(state.drain.unwrap().step, DrainStep::StartedAgain);
     assert!(state.removed.is_empty());
@@ -190,7 +177,7 @@ fn after_an_interrupted_drain_the_start_table_decides() {
     node.change_order(|o| o.drain = drain("drain-2"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     node.power_off();
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!((state.drain.unwrap().step, state.etcd_starts), (DrainStep::Gone, 0));

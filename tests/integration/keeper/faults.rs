@@ -7,10 +7,11 @@ use std::time::Duration;
 use etcd_operator_node::contract::{Restart, Run, State, Unless};
 use etcd_operator_node::files;
 use etcd_operator_node::peers::{ExpectedCluster, member_list};
+use etcd_operator_test_etcd::{Member, ports};
 use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
-use super::common::{self, Bed, Node, Plain, is_etcd, kill, port, wait_for};
+use super::common::{self, Bed, Node, is_etcd, kill, wait_for};
 use crate::wait::PATIENCE;
 
 #[test]
@@ -77,10 +78,10 @@ fn a_missing_disk_is_waited_for_and_then_the_container_exits() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_reinstalled_boot_etcd_does_not_make_a_member_count_as_removed() {
-    let mut bed = Bed::with_boot();
+    let mut bed = Bed::new().and_boot();
     let mut node = bed.joined("cp1");
-    let (peer, old, data) =
-        (bed.boot().peer.clone(), bed.boot().client.clone(), bed.boot().data.clone());
+    let peer = bed.boot().peer.clone();
+    let old = bed.boot().url.clone();
     let before = bed.cluster_id();
     let boot = bed.members(&old).into_iter().find(|id| *id != node.member_id()).unwrap();
     bed.remove(&node.client(), &boot);
@@ -92,11 +93,10 @@ fn a_reinstalled_boot_etcd_does_not_make_a_member_count_as_removed() {
         || node.log(),
         || bed.try_etcdctl(&node.client(), &["put", "key", "x"]).ok(),
     );
-    bed.boot.as_mut().unwrap().kill();
-    fs::remove_dir_all(data).unwrap();
+    bed.boot.as_mut().unwrap().stop();
     // Its machine was reinstalled, and bootstraps it again with the same cluster ID.
-    bed.boot = Some(Plain::start_at(&bed, "boot", &format!("https://127.0.0.1:{}", port()), &peer));
-    let new_boot = bed.boot().client.clone();
+    bed.boot = Some(bed.start_plain(Member::at("boot", &ports::url("https"), &peer)));
+    let new_boot = bed.boot().url.clone();
     assert_eq!(bed.cluster_id(), before);
     node.change_order(|order| order.peers = vec![new_boot]);
     for _ in 0..2 {
@@ -121,13 +121,13 @@ fn assert_own_listing_wins(bed: &Bed, node: &Node, cluster: &str) {
     // The other cluster grows, so its list is no longer suspect. But this node's own etcd still
     // lists the member.
     bed.etcdctl(
-        &bed.boot().client,
+        &bed.boot().url,
         &["member", "add", "other", "--learner", "--peer-urls=https://127.0.0.1:1"],
     );
     let state = node.state();
     let own = node.member_id().parse().unwrap();
     let expected = ExpectedCluster::new(cluster.parse().unwrap(), Some(own), &state);
-    let all = [bed.boot().client.clone(), node.client()];
+    let all = [bed.boot().url.clone(), node.client()];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for _ in 0..30 {
         let answer = runtime.block_on(member_list(&node.paths.pki(), &all, &expected, PATIENCE));
@@ -307,7 +307,7 @@ fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     });
     assert_ne!(node.etcd_pid(), etcd);
     node.wait_ready();
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn sigterm_stops_etcd_before_the_keeper_exits() {
 #[ignore = "needs etcd"]
 fn a_first_start_waits_until_it_can_be_recorded() {
     let bed = Bed::with_boot();
-    let boot = bed.boot().client.clone();
+    let boot = bed.boot().url.clone();
     let mut node = bed.node("cp1");
     node.write_order();
     node.start_keeper();

@@ -35,7 +35,7 @@ fn a_permission_bootstraps_one_cluster_with_the_predicted_ids() {
 fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
     let bed = Bed::with_boot();
     let node = bed.learner("cp1");
-    let boot = bed.boot().client.clone();
+    let boot = bed.boot().url.clone();
     bed.etcdctl(&boot, &["put", "k", "v"]);
     let tls = Tls::read(&node.paths.pki()).unwrap();
     let cluster: ClusterId = bed.cluster_id().parse().unwrap();
@@ -62,7 +62,7 @@ fn a_learners_peer_api_returns_the_same_hash_as_a_voters_client_api() {
 #[ignore = "needs etcd"]
 fn a_member_joins_restarts_and_is_drained() {
     let bed = Bed::with_boot();
-    let boot = bed.boot().client.clone();
+    let boot = bed.boot().url.clone();
     let mut node = bed.node("cp1");
     node.order.run = Run::Wait;
     node.write_order();
@@ -91,7 +91,6 @@ fn a_member_joins_restarts_and_is_drained() {
     // Drain, remove, kill.
     let etcd = node.etcd_pid();
     let watch = bed.watch(&node.client());
-    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = Some(OneShot { id: "drain-1".into() }));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     bed.remove(&boot, &id);

@@ -3,9 +3,10 @@
 use std::fs;
 
 use etcd_operator_node::contract::{OneShot, Permission, PermissionKind};
+use etcd_operator_test_etcd::Member;
 use etcd_operator_types::KeeperPhase;
 
-use super::common::{self, Bed, Plain, copy_dir};
+use super::common::{self, Bed, copy_dir};
 
 /// A node with an order for a member that boot etcd lists. Nothing runs on it yet.
 fn added_node(bed: &Bed, name: &str) -> common::Node {
@@ -14,7 +15,7 @@ fn added_node(bed: &Bed, name: &str) -> common::Node {
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.power_off();
-    let id = bed.add_learner(&bed.boot().client, &node.order.etcd.peer_url);
+    let id = bed.add_learner(&bed.boot().url, &node.order.etcd.peer_url);
     let cluster = bed.cluster_id();
     node.change_order(|o| (o.member_id, o.cluster_id) = (Some(id), Some(cluster)));
     node
@@ -30,8 +31,8 @@ fn without_a_quorum_the_keeper_waits_on_empty_foreign_or_damaged_data() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
     let boot = bed.boot.as_mut().unwrap();
-    boot.kill();
-    let foreign = boot.data.clone();
+    boot.stop();
+    let foreign = boot.data();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     node.assert_stays_down(KeeperPhase::Waiting, "EmptyAndNoAnswer");
@@ -71,10 +72,10 @@ fn a_listed_member_that_ran_here_and_lost_its_data_never_rejoins() {
     node.wait_phase(KeeperPhase::Refused, "DataLost");
     assert_eq!(node.state().etcd_starts, 0);
     // The controller replaces the member, and the next generation joins.
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.change_order(|o| (o.member_id, o.member_name) = (None, "cp1-2".into()));
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
-    node.join(&bed, &bed.boot().client);
+    node.join(&bed, &bed.boot().url);
 }
 
 #[test]
@@ -114,7 +115,7 @@ fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
     let bed = Bed::with_boot();
     let other = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
-    copy_dir(&other.boot().data, &node.data_dir());
+    copy_dir(&other.boot().data(), &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Joining");
     let archived = node.archived();
@@ -128,13 +129,13 @@ fn a_removed_member_never_runs_again_and_is_archived_only_on_request() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     assert_eq!((state.removed, state.etcd_starts), (vec![node.member_id()], 0));
     node.power_off();
     // No member responds now. A cold start must not bring it back, with or without an order.
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     node.start_keeper();
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     fs::remove_file(node.paths.order()).unwrap();
@@ -157,13 +158,13 @@ fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_join
     let other = Bed::with_boot();
     let mut node = bed.learner("cp1");
     node.power_off();
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     let old = node.data_dir();
     // The keeper must leave alone the data of another cluster or of a listed member, and damaged
     // data.
     let dir_of = |name: &str| node.paths.member(name);
-    copy_dir(&other.boot().data, &dir_of("cp1-foreign"));
-    copy_dir(&bed.boot().data, &dir_of("cp1-listed"));
+    copy_dir(&other.boot().data(), &dir_of("cp1-foreign"));
+    copy_dir(&bed.boot().data(), &dir_of("cp1-listed"));
     copy_dir(&old, &dir_of("cp1-damaged"));
     fs::remove_dir_all(dir_of("cp1-damaged").join("member/wal")).unwrap();
     for intact in ["cp1-foreign", "cp1-listed"] {
@@ -171,7 +172,7 @@ fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_join
         assert!(matches!(data, etcd_operator_etcd::wal::DataDir::Intact(_)), "{intact}: {data:?}");
     }
     // The next member's order has replaced the one that requested the archiving.
-    let id = bed.add_learner(&bed.boot().client, &node.order.etcd.peer_url);
+    let id = bed.add_learner(&bed.boot().url, &node.order.etcd.peer_url);
     node.change_order(|o| (o.member_id, o.member_name) = (Some(id), "cp1-2".into()));
     node.start_keeper();
     node.wait_phase(KeeperPhase::Running, "Joining");
@@ -191,7 +192,7 @@ fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refus
     let mut node = bed.learner("cp1");
     node.power_off();
     fs::remove_dir_all(node.data_dir()).unwrap();
-    copy_dir(&bed.boot().data, &node.data_dir());
+    copy_dir(&bed.boot().data(), &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "DataLost");
     node.assert_stays_down(KeeperPhase::Refused, "DataLost");
@@ -203,7 +204,7 @@ fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refus
 fn an_unlisted_member_waits_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
     // The order names an ID that the cluster does not list.
@@ -212,7 +213,7 @@ fn an_unlisted_member_waits_regardless_of_the_data() {
     });
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
-    copy_dir(&bed.boot().data, &node.data_dir());
+    copy_dir(&bed.boot().data(), &node.data_dir());
     node.wait_phase(KeeperPhase::Waiting, "ForeignData");
     fs::remove_dir_all(node.data_dir().join("member/wal")).unwrap();
     node.wait_phase(KeeperPhase::Waiting, "DamagedData");
@@ -224,7 +225,7 @@ fn an_unlisted_member_waits_regardless_of_the_data() {
 fn foreign_data_is_left_alone_until_a_member_is_added() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
-    bed.remove(&bed.boot().client, &node.member_id());
+    bed.remove(&bed.boot().url, &node.member_id());
     node.wait_phase(KeeperPhase::Stopped, "MemberRemoved");
     node.power_off();
     // A new member was planned but not added, and its directory has the removed member's data.
@@ -308,7 +309,7 @@ fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
 fn without_an_order_nothing_starts_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.node("cp1");
-    copy_dir(&bed.boot().data, &node.data_dir());
+    copy_dir(&bed.boot().data(), &node.data_dir());
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NoOrder");
     node.assert_stays_down(KeeperPhase::Waiting, "NoOrder");
@@ -319,10 +320,10 @@ fn without_an_order_nothing_starts_regardless_of_the_data() {
 fn a_response_from_another_cluster_is_ignored() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     // Another cluster with the same CA runs at an address that the order names.
-    let other = Plain::start(&bed, "other");
-    node.change_order(|o| o.peers.push(other.client.clone()));
+    let other = bed.start_plain(Member::new("other", "https"));
+    node.change_order(|o| o.peers.push(other.url.clone()));
     node.start_keeper();
     let state = node.wait_phase(KeeperPhase::Waiting, "EmptyAndNoAnswer");
     assert!(state.message.contains("belongs to cluster"), "{}", state.message);
@@ -352,7 +353,7 @@ fn a_join_that_failed_before_there_was_a_log_is_retried_under_the_same_id() {
         .wait_state("a successful join", |s| s.phase == KeeperPhase::Running && s.etcd_starts > 1);
     assert_eq!(state.started_members, [node.member_id()]);
     let id = node.member_id();
-    bed.promote(&bed.boot().client, &id);
+    bed.promote(&bed.boot().url, &id);
     node.wait_ready();
 }
 
@@ -377,8 +378,8 @@ fn a_peer_url_that_the_cluster_does_not_list_is_reported_before_etcd_starts() {
 #[test]
 #[ignore = "needs etcd"]
 fn several_learners_join_at_once() {
-    let bed = Bed::with_boot();
-    let boot = bed.boot().client.clone();
+    let bed = Bed::new().and_boot();
+    let boot = bed.boot().url.clone();
     let mut nodes: Vec<_> = ["cp1", "cp2", "cp3"].map(|name| bed.node(name)).into();
     for node in &mut nodes {
         node.write_order();

@@ -2,29 +2,27 @@
 
 use std::fs;
 use std::os::unix::fs::FileExt;
-use std::process::{Command, Stdio};
 
 use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_etcd::wal::{Damage, DataDir, classify, position};
+use etcd_operator_test_etcd::Member;
 use etcd_operator_types::MinorVersion;
 
-use super::common::{Bed, etcd_bin, plain_flags, port, wait_for};
+use super::common::{Bed, wait_for};
 
 #[test]
 #[ignore = "needs etcd"]
 fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
     let mut bed = Bed::with_boot();
-    let client = bed.boot().client.clone();
-    for n in 0..20 {
-        bed.etcdctl(&client, &["put", &format!("k{n}"), &"v".repeat(200)]);
-    }
+    let client = bed.boot().url.clone();
+    bed.put_all(&client, (0..20).map(|number| format!("k{number}")), &"v".repeat(200));
     let status = bed.etcdctl(&client, &["endpoint", "status"])[0]["Status"].clone();
     let (cluster, member) = (
         status["header"]["cluster_id"].as_u64().unwrap(),
         status["header"]["member_id"].as_u64().unwrap(),
     );
-    bed.boot.as_mut().unwrap().kill();
-    let data = bed.boot().data.clone();
+    bed.boot.as_mut().unwrap().stop();
+    let data = bed.boot().data();
     let DataDir::Intact(owner) = classify(&data).unwrap() else { panic!("not intact") };
     assert_eq!((owner.cluster.0, owner.member.0), (cluster, member));
     let got = position(&data.join("member/wal")).unwrap();
@@ -60,23 +58,16 @@ fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
 #[test]
 #[ignore = "needs etcd"]
 fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
-    let bed = Bed::new();
-    let pki = bed.tmp.path().join("pki");
-    bed.ca.write(&pki, &["127.0.0.1".parse().unwrap()]);
-    let data = bed.tmp.path().join("data");
-    let peer = format!("https://127.0.0.1:{}", port());
+    let mut etcd = Member::new("new", "http");
+    let data = etcd.data();
     // This peer accepts connections but never responds, so etcd hangs after creating its database.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let mut etcd = Command::new(etcd_bin("etcd"))
-        .args(plain_flags("new", &data, &pki, &format!("https://127.0.0.1:{}", port()), &peer))
-        .arg(format!("--initial-cluster=new={peer},old=https://{}", silent.local_addr().unwrap()))
-        .arg("--initial-cluster-state=existing")
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
+    let both = format!("{},old=http://{}", etcd.as_peer(), silent.local_addr().unwrap());
+    etcd.set_flag("initial-cluster", both);
+    etcd.set_flag("initial-cluster-state", "existing");
+    etcd.start();
     wait_for("a database", String::new, || data.join("member/snap/db").exists().then_some(()));
-    etcd.kill().unwrap();
-    etcd.wait().unwrap();
+    etcd.stop();
     assert_eq!(classify(&data).unwrap(), DataDir::Damaged(Damage::DbWithoutWal));
 }
 
@@ -84,8 +75,8 @@ fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
 #[ignore = "needs etcd; soak"]
 fn a_real_database_is_read_while_its_etcd_writes_it() {
     let mut bed = Bed::with_boot();
-    let client = bed.boot().client.clone();
-    let file = bed.boot().data.join("member/snap/db");
+    let client = bed.boot().url.clone();
+    let file = bed.boot().data().join("member/snap/db");
     let value = |key: &str| {
         Db::open(&file).unwrap().newest(|found| found.ends_with(key.as_bytes())).unwrap()
     };
@@ -105,16 +96,14 @@ fn a_real_database_is_read_while_its_etcd_writes_it() {
     // Write a value that exceeds a page, and enough keys for a tree of pages.
     let large = "y".repeat(20_000);
     put("/a/large", &large);
-    for n in 0..300 {
-        put(&format!("/a/{n}"), &"v".repeat(300));
-    }
+    bed.put_all(&client, (0..300).map(|number| format!("/a/{number}")), &"v".repeat(300));
     put("/a/first", "z");
     until("/first", Some("z"));
     until("/large", Some(&large));
     until("/0", Some(&"v".repeat(300)));
     bed.etcdctl(&client, &["del", "/a/first"]);
     until("/first", None);
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     let whole = fs::read(&file).unwrap();
     let copy = bed.tmp.path().join("copy.db");
     let open = |bytes: &[u8]| {

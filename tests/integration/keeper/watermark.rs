@@ -21,7 +21,7 @@ fn mount(node: &Node, disk: &std::path::Path) {
 
 /// Stops all members, and asserts that `node` gets a cold start on the data that it has.
 fn assert_cold_start(bed: &mut Bed, other: &mut Node, node: &mut Node) {
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     other.power_off();
     node.power_off();
     node.start_keeper();
@@ -31,7 +31,7 @@ fn assert_cold_start(bed: &mut Bed, other: &mut Node, node: &mut Node) {
 /// The node's high-water mark.
 fn mark(bed: &Bed, node: &Node) -> Option<u64> {
     let key = format!("etcd-operator/marks/{}", node.order.etcd.peer_url);
-    let read = bed.etcdctl(&bed.boot().client, &["get", &key, "--print-value-only=false"]);
+    let read = bed.etcdctl(&bed.boot().url, &["get", &key, "--print-value-only=false"]);
     let value = read["kvs"].as_array()?.first()?["value"].as_str()?.to_owned();
     let json: serde_json::Value = serde_json::from_slice(&decode(&value)).unwrap();
     assert_eq!(json["member"], node.member_id());
@@ -61,7 +61,7 @@ fn advance_mark(bed: &Bed, node: &Node) {
         "a later mark",
         || node.log(),
         || {
-            bed.etcdctl(&bed.boot().client, &["put", "key", "value"]);
+            bed.etcdctl(&bed.boot().url, &["put", "key", "value"]);
             mark(bed, node).filter(|mark| *mark > before + 10)
         },
     );
@@ -139,7 +139,7 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
-    let mut bed = Bed::with_boot();
+    let mut bed = Bed::new().and_boot();
     let mut node = voter(&bed, "cp1");
     let mut other = voter(&bed, "cp2");
     node.power_off();
@@ -152,7 +152,7 @@ fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
     mount(&node, &image);
     node.start_keeper();
     node.wait_phase(KeeperPhase::Refused, "LogBehind");
-    bed.boot.as_mut().unwrap().kill();
+    bed.boot.as_mut().unwrap().stop();
     other.power_off();
     request(&node, &recovery("retire", Source::Retire));
     wait_step(&node, "retire", RecoveryStep::Done);
@@ -178,7 +178,7 @@ fn a_foreign_or_malformed_mark_is_ignored() {
     let key = format!("etcd-operator/marks/{}", node.order.etcd.peer_url);
     for value in [r#"{"member":"00000000000000aa","index":999999999}"#, "-"] {
         node.power_off();
-        bed.etcdctl(&bed.boot().client, &["put", &key, "--", value]);
+        bed.etcdctl(&bed.boot().url, &["put", &key, "--", value]);
         node.start_keeper();
         node.wait_phase(KeeperPhase::Running, "Listed");
     }

@@ -2,12 +2,13 @@
 //! only this test's stand-ins for the kubelet and the pods.
 
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
+use etcd_operator_test_etcd::Member;
 use serde_json::json;
 
-use super::harness::{Background, command, damage, database, static_pods, text_of, write_keys};
-use crate::keeper::common::{Bed, Node, etcd_bin, port};
+use super::harness::{command, damage, database, static_pods, text_of, write_keys};
+use crate::keeper::common::{Bed, Node, port};
 
 /// `start NAME FLAG` starts a process of that name, which reports a SIGTERM.
 const START: &str = r#"start() {
@@ -25,12 +26,12 @@ fn recover_beside(processes: &str, node: &Node, args: &[&str]) -> Result<String,
 }
 
 /// An etcd that answers `/readyz` over TLS, in the place of the restarted API server.
-fn ready_server(bed: &Bed, secure_port: u16) -> Background {
-    let url = format!("https://127.0.0.1:{secure_port}");
-    let mut etcd = Command::new(etcd_bin("etcd"));
-    etcd.args(["--auto-tls", "--listen-client-urls", &url, "--advertise-client-urls", &url]);
-    etcd.arg(format!("--listen-peer-urls=http://127.0.0.1:{}", port()));
-    Background(etcd.current_dir(bed.tmp.path()).stderr(Stdio::null()).spawn().unwrap())
+fn ready_server(secure_port: u16) -> Member {
+    let mut etcd = Member::new("api", "http");
+    etcd.set_flag("listen-client-urls", format!("https://127.0.0.1:{secure_port}"));
+    etcd.set_flag("auto-tls", "true");
+    etcd.start_alone();
+    etcd
 }
 
 #[test]
@@ -45,7 +46,7 @@ fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_r
     node.start_keeper();
 
     let secure_port = port();
-    let _ready = ready_server(&bed, secure_port);
+    let _ready = ready_server(secure_port);
     let own = format!("--secure-port={secure_port}");
     let words = json!(["kube-apiserver", format!("--etcd-servers={}", node.client()), own]);
     let pods = static_pods(&node);

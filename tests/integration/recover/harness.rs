@@ -118,9 +118,8 @@ pub fn three_members(bed: &Bed) -> Vec<Node> {
 
 /// Writes keys of which a few fill a page, and waits until they are in the node's database.
 pub fn write_keys(bed: &Bed, node: &Node, numbers: Range<u32>) {
-    for number in numbers {
-        bed.etcdctl(&node.client(), &["put", &format!("key-{number:03}"), &"v".repeat(700)]);
-    }
+    let keys = numbers.map(|number| format!("key-{number:03}"));
+    bed.put_all(&node.client(), keys, &"v".repeat(700));
     until_stored(bed, node);
 }
 

@@ -1,82 +1,29 @@
 //! Runs `recover inspect` on the data of three real etcd members, one of which fell behind before
 //! all were killed.
-//!
-//! Needs `ETCD_BIN` (see tests/tools.sh).
 
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
+use etcd_operator_test_etcd::pki::Ca;
+use etcd_operator_test_etcd::{Cluster, Member, temp_dir};
 use serde_json::{Value, json};
-
-use crate::wait::until;
 
 const NODES: [&str; 3] = ["cp1", "cp2", "cp3"];
 
-/// The client and peer URL of each node.
-type Urls = [(String, String); 3];
-
 /// The report file of each node.
 type Files<'a> = [&'a str; 3];
-
-/// An etcd process that is killed when dropped.
-struct Etcd(Child);
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-fn bin(name: &str) -> PathBuf {
-    Path::new(
-        &std::env::var("ETCD_BIN").expect("ETCD_BIN: the folder that tests/tools.sh etcd prints"),
-    )
-    .join(name)
-}
 
 /// A member's data directory in the operator's layout.
 fn data_dir(root: &Path, node: &str) -> PathBuf {
     root.join(node).join(format!("data/kube-system/kube-etcd/{node}-1"))
 }
 
-fn etcd(root: &Path, node: &str, urls: &Urls) -> Etcd {
-    let n = NODES.iter().position(|name| *name == node).unwrap();
-    let (client, peer) = &urls[n];
-    let all: Vec<String> =
-        NODES.iter().zip(urls).map(|(node, (_, peer))| format!("{node}-1={peer}")).collect();
-    let log = std::fs::File::create(root.join(format!("{node}.log"))).unwrap();
-    let child = Command::new(bin("etcd"))
-        .args([
-            format!("--name={node}-1"),
-            format!("--data-dir={}", data_dir(root, node).display()),
-        ])
-        .args([
-            format!("--listen-client-urls={client}"),
-            format!("--advertise-client-urls={client}"),
-        ])
-        .args([
-            format!("--listen-peer-urls={peer}"),
-            format!("--initial-advertise-peer-urls={peer}"),
-        ])
-        .arg(format!("--initial-cluster={}", all.join(",")))
-        // This forces a Raft snapshot, whose record in the log lists the members.
-        .arg("--snapshot-count=10")
-        .stdin(Stdio::null())
-        .stdout(log.try_clone().unwrap())
-        .stderr(log)
-        .spawn()
-        .unwrap();
-    Etcd(child)
-}
-
-fn etcdctl(endpoint: &str, args: &[&str]) -> Option<String> {
-    let out = Command::new(bin("etcdctl"))
-        .arg(format!("--endpoints={endpoint}"))
-        .args(args)
-        .output()
-        .unwrap();
-    out.status.success().then(|| String::from_utf8(out.stdout).unwrap())
+fn member(root: &Path, node: &str) -> Member {
+    let mut member = Member::new(&format!("{node}-1"), "http");
+    member.set_flag("data-dir", data_dir(root, node).display());
+    // This forces a Raft snapshot, whose record in the log lists the members.
+    member.set_flag("snapshot-count", 10);
+    member
 }
 
 fn recover(args: &[&str]) -> (bool, String) {
@@ -118,18 +65,10 @@ fn verdict(files: &[&str]) -> Value {
 #[test]
 #[ignore = "needs etcd; soak"]
 fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = temp_dir();
     let root = dir.path();
-    let port = || crate::ports::reserve(1);
-    let urls = [(); 3]
-        .map(|()| (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port())));
-    let all: Vec<Etcd> = NODES.iter().map(|node| etcd(root, node, &urls)).collect();
-    until("all members are healthy", || {
-        urls.iter().all(|(client, _)| etcdctl(client, &["endpoint", "health"]).is_some())
-    });
-    let list: Value =
-        serde_json::from_str(&etcdctl(&urls[0].0, &["member", "list", "-w", "json"]).unwrap())
-            .unwrap();
+    let etcds = Cluster::of(NODES.map(|node| member(root, node)).into(), Ca::new()).started();
+    let list = etcds.leader().etcdctl(&["member", "list"]);
     let cluster = format!("{:016x}", list["header"]["cluster_id"].as_u64().unwrap());
     let id = |node: &str| {
         let is_on_node = |m: &&Value| m["name"] == format!("{node}-1");
@@ -141,7 +80,7 @@ fn inspect_picks_the_most_advanced_node_and_reports_possible_loss() {
         )
     };
     write_keeper_states(root, &cluster, id);
-    write_and_kill_members(all, &urls);
+    write_and_kill_members(etcds.members);
 
     let reports: Vec<(PathBuf, Value)> = NODES.iter().map(|node| report(root, node)).collect();
     for ((_, report), node) in reports.iter().zip(NODES) {
@@ -210,27 +149,26 @@ fn write_keeper_states(root: &Path, cluster: &str, id: impl Fn(&str) -> String) 
     }
 }
 
-fn write_and_kill_members(mut all: Vec<Etcd>, urls: &Urls) {
-    for n in 0..20 {
-        etcdctl(&urls[0].0, &["put", "key", &n.to_string()]).unwrap();
+fn write_and_kill_members(mut members: Vec<Member>) {
+    let write = |member: &Member| {
+        assert_eq!(member.put_all(std::iter::repeat_n("key".to_owned(), 20), 4), 20);
+    };
+    write(&members[0]);
+    for member in &members {
+        member.etcdctl(&["get", "key"]);
+        // This commits the writes to the database.
+        member.etcdctl(&["defrag"]);
     }
     // cp3 dies and misses all later writes.
-    drop(all.pop());
-    until("two of three elect a leader", || {
-        etcdctl(&urls[0].0, &["put", "key", "later"]).is_some()
-    });
-    for n in 0..20 {
-        etcdctl(&urls[1].0, &["put", "key", &format!("later {n}")]).unwrap();
-    }
-    drop(all);
+    members[2].stop();
+    write(&members[1]);
 }
 
 fn the_most_advanced_node_is_the_survivor(reports: &[(PathBuf, Value)], files: &Files) {
     let index = |n: usize| reports[n].1["data"][0]["lastIndex"].as_u64().unwrap();
-    // The first 20 writes reached the database during the election. The last ones may be only in
-    // the log.
+    // The last 20 writes may be only in the log.
     let revision = reports[0].1["data"][0]["revision"].as_u64().unwrap();
-    assert!((21..=42).contains(&revision), "{revision}");
+    assert!((21..=41).contains(&revision), "{revision}");
     assert!(index(2) + 20 <= index(0), "cp3 is behind: {} of {}", index(2), index(0));
     let all_three = verdict(&[files[2], files[1], files[0]]);
     assert!(

@@ -10,10 +10,11 @@ use etcd_operator_backup::datastore::has_cluster;
 use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_node::{ARCHIVE_LIMIT, clock};
 use etcd_operator_pki::{is_due, names};
+use etcd_operator_test_etcd::{Member, ports};
 use etcd_operator_types::KeeperPhase;
 
 use super::harness::{recover, until_stored};
-use crate::keeper::common::{Bed, Node, Plain, etcd_bin, pki, port, wait_for};
+use crate::keeper::common::{Bed, Node, etcd_bin, pki, port, wait_for};
 
 fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
     recover(node, &[&["renew-certs", "--ca-key", ca_key.to_str().unwrap()], more].concat())
@@ -250,8 +251,7 @@ fn a_recovery_checks_its_preconditions_and_detects_a_concurrent_recovery() {
         wait_for("the recovery request", String::new, || {
             nodes[0].paths.recovery_request().exists().then_some(())
         });
-        let _other =
-            Plain::start_at(&bed, "other", &other_url, &format!("https://127.0.0.1:{}", port()));
+        let _other = bed.start_plain(Member::at("other", &other_url, &ports::url("https")));
         let error = recovery.join().unwrap().unwrap_err();
         let again = recover(&nodes[0], &["--yes"]).unwrap_err();
         assert!(again.contains("API servers that list both nodes use both"), "{again}");

@@ -10,24 +10,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use etcd_client::{
-    Certificate, Client, Compare, CompareOp, ConnectOptions, Identity, TlsOptions, Txn, TxnOp,
-    WatchStream,
-};
+use etcd_client::{Client, Compare, CompareOp, Txn, TxnOp, WatchStream};
 use etcd_operator_node::files;
 use etcd_operator_relay::files::{Config, Kubeadm, Paths};
+use etcd_operator_test_etcd::{self as fixture, Cluster, Timeouts, find_leader, pki};
 use etcd_operator_types::url;
 use rustix::process::Signal;
 
-use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, plain_flags, port, wait_for};
+use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, port, wait_for};
 
 pub struct Member {
-    process: Child,
-    command: Command,
-    /// Its certificates and its data.
-    pub dir: PathBuf,
-    /// The port on which etcd listens.
-    pub direct: String,
+    /// Its own URL bypasses the proxy.
+    pub etcd: fixture::Member,
     /// The URL that it advertises, which is its proxy's.
     pub url: String,
     /// While set, requests reach etcd, and the connections that would carry its answers break.
@@ -36,65 +30,50 @@ pub struct Member {
 
 impl Member {
     pub fn signal(&self, signal: Signal) {
-        kill(self.process.id(), signal);
+        self.etcd.signal(signal);
     }
 
     pub fn stop(&mut self, signal: Signal) {
         self.signal(signal);
-        self.process.wait().unwrap();
+        self.etcd.wait_for_exit();
     }
 
     pub fn start(&mut self) {
-        self.process = self.command.spawn().unwrap();
+        self.etcd.start();
     }
 }
 
-impl Drop for Member {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// Starts a cluster whose members are named as on the nodes `n0`, `n1` and so on.
+/// Starts a cluster whose members are named as on the nodes `n0`, `n1` and so on. Several members
+/// have real timeouts, because each test of them stops leaders.
 pub fn cluster(bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
     cluster_of(&etcd_bin("etcd"), bed, size, flags)
 }
 
 pub fn cluster_of(etcd: &Path, bed: &Bed, size: usize, flags: &[&str]) -> Vec<Member> {
     let _ = rustls::crypto::ring::default_provider().install_default();
-    let url = |port: u16| format!("https://127.0.0.1:{port}");
-    let peers: Vec<String> = (0..size).map(|_| url(port())).collect();
-    let initial: Vec<String> =
-        peers.iter().enumerate().map(|(node, peer)| format!("n{node}-1={peer}")).collect();
-    let start = |(node, peer): (usize, &String)| {
-        let (listens, advertised, loses_answers) = (port(), port(), Arc::default());
-        let dir = bed.tmp.path().join(format!("etcd-{listens}"));
-        bed.ca.write(&dir, &["127.0.0.1".parse().unwrap()]);
-        proxy(advertised, listens, Arc::clone(&loses_answers));
-        let mut command = Command::new(etcd);
-        command.args(plain_flags(
-            &format!("n{node}-1"),
-            &dir.join("data"),
-            &dir,
-            &url(listens),
-            peer,
-        ));
-        command.arg(format!("--advertise-client-urls={}", url(advertised)));
-        command.arg(format!("--initial-cluster={}", initial.join(","))).args(flags);
-        command.stdout(Stdio::null()).stderr(File::create(dir.join("log")).unwrap());
-        Member {
-            process: command.spawn().unwrap(),
-            command,
-            dir,
-            direct: url(listens),
-            url: url(advertised),
-            loses_answers,
-        }
+    let member = |node| {
+        let mut member =
+            fixture::Member::new(&format!("n{node}-1"), "https").with_certificates(&bed.ca);
+        member.program = etcd.into();
+        member.flags.extend(flags.iter().map(ToString::to_string));
+        member
     };
-    let members: Vec<Member> = peers.iter().enumerate().map(start).collect();
-    members.iter().for_each(|member| drop(bed.etcdctl(&member.direct, &["get", "any"])));
+    let timeouts = if size == 1 { Timeouts::SoleVoter } else { Timeouts::Real };
+    let cluster =
+        Cluster::of((0..size).map(member).collect(), bed.ca.clone()).with_timeouts(timeouts);
+    let members = Vec::from_iter(cluster.members.into_iter().map(start_behind_proxy));
+    members.iter().for_each(|member| member.etcd.wait_until_serving());
     members
+}
+
+fn start_behind_proxy(mut etcd: fixture::Member) -> Member {
+    let advertised = port();
+    let loses_answers = Arc::default();
+    proxy(advertised, url::address(&etcd.url).unwrap().port(), Arc::clone(&loses_answers));
+    let url = format!("https://127.0.0.1:{advertised}");
+    etcd.set_flag("advertise-client-urls", &url);
+    etcd.start();
+    Member { etcd, url, loses_answers }
 }
 
 fn proxy(from: u16, to: u16, loses_answers: Arc<AtomicBool>) {
@@ -121,22 +100,14 @@ fn proxy(from: u16, to: u16, loses_answers: Arc<AtomicBool>) {
 }
 
 /// The index of the member that leads.
-pub fn leader(bed: &Bed, members: &[Member]) -> usize {
-    let leads = |member: &Member| {
-        let status = &bed.etcdctl(&member.direct, &["endpoint", "status"])[0]["Status"];
-        status["leader"] == status["header"]["member_id"]
-    };
-    wait_for("a leader", String::new, || members.iter().position(leads))
+pub fn leader(members: &[Member]) -> usize {
+    find_leader(&Vec::from_iter(members.iter().map(|member| member.etcd.as_voter())))
 }
 
-pub fn move_leader(bed: &Bed, members: &[Member]) {
-    let from = leader(bed, members);
-    let to = &bed.etcdctl(&members[(from + 1) % members.len()].direct, &["endpoint", "status"])[0]
-        ["Status"]["header"]["member_id"];
-    let _ = bed.try_etcdctl(
-        &members[from].direct,
-        &["move-leader", &format!("{:x}", to.as_u64().unwrap())],
-    );
+pub fn move_leader(members: &[Member]) {
+    let from = leader(members);
+    let to = members[(from + 1) % members.len()].etcd.id();
+    let _ = members[from].etcd.try_etcdctl(&["move-leader", &format!("{to:x}")]);
 }
 
 /// A relay as `relay install` leaves it, run as its pod would.
@@ -216,7 +187,7 @@ impl Relay {
     /// Restarts it as on a kubeadm node with this member. Returns the URL that it has taken over.
     pub fn take_over(&mut self, member: &Member) -> String {
         let (address, held) = (SocketAddr::from(([127, 0, 0, 1], port())), self.root.join("held"));
-        let member = [&member.direct, &member.url].map(|url| url::address(url).unwrap()).into();
+        let member = [&member.etcd.url, &member.url].map(|url| url::address(url).unwrap()).into();
         self.change_config(|config| config.kubeadm = Some(Kubeadm { address, held, member }));
         self.restart();
         self.set_held(true);
@@ -305,7 +276,7 @@ pub struct Etcdctl(pub Child);
 
 impl Etcdctl {
     pub fn start(bed: &Bed, url: &str, arguments: &[&str], output: &str) -> Self {
-        let pki = bed.tmp.path().join("ctl-pki");
+        let pki = bed.client_pki();
         let mut command = Command::new(etcd_bin("etcdctl"));
         for (flag, name) in
             [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
@@ -332,12 +303,7 @@ impl Drop for Etcdctl {
 
 /// A client that never retries, with a certificate of this bed's CA.
 pub async fn client(bed: &Bed, url: &str) -> Client {
-    let pki = tempfile::tempdir().unwrap();
-    bed.ca.write(pki.path(), &[]);
-    let read = |name: &str| std::fs::read(pki.path().join(name)).unwrap();
-    let tls = TlsOptions::new().ca_certificate(Certificate::from_pem(read("ca.crt")));
-    let tls = tls.identity(Identity::from_pem(read("client.crt"), read("client.key")));
-    Client::connect([url], Some(ConnectOptions::new().with_tls(tls))).await.unwrap()
+    Client::connect([url], Some(pki::client_options(&bed.client_pki()))).await.unwrap()
 }
 
 pub async fn watching(etcd: &mut Client) -> WatchStream {

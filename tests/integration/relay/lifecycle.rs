@@ -16,7 +16,9 @@ use crate::keeper::common::{Bed, etcd_bin, kill, wait_for};
 fn cluster_id(bed: &Bed, member: &Member) -> String {
     format!(
         "{:016x}",
-        bed.etcdctl(&member.direct, &["member", "list"])["header"]["cluster_id"].as_u64().unwrap()
+        bed.etcdctl(&member.etcd.url, &["member", "list"])["header"]["cluster_id"]
+            .as_u64()
+            .unwrap()
     )
 }
 
@@ -241,7 +243,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
         supersedes: vec![old_id],
         ..Record::default()
     };
-    bed.etcdctl(&new[0].direct, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
+    bed.etcdctl(&new[0].etcd.url, &["put", KEY, &serde_json::to_string(&record).unwrap()]);
     by_record.until("it follows the record", |relay| serves(relay, &new_id));
     assert!(bed.etcdctl(&by_record.url(), &["get", "misdirected"])["kvs"].is_null());
 }
@@ -251,7 +253,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
 fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     let bed = Bed::new();
     let mut member = cluster(&bed, 1, &[]).remove(0);
-    let dir = member.dir.clone();
+    let dir = member.etcd.root.clone();
     member.stop(Signal::TERM);
     assert!(
         Command::new("cp")

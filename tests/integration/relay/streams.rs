@@ -25,7 +25,7 @@ async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_m
     let (mut etcd, mut written) = (client(&bed, &relay.url()).await, Vec::new());
     for fault in 0..5 {
         match fault {
-            1 => move_leader(&bed, &members),
+            1 => move_leader(&members),
             2 => members[0].signal(Signal::STOP),
             3 => {
                 members[0].signal(Signal::CONT);
@@ -61,7 +61,7 @@ fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader()
     let mut members = cluster(&bed, 3, &[]);
     let relay = Relay::started(&bed, "n0", &members[0].url);
     relay.until("it reaches all members", |relay| relay.status().members.len() == 3);
-    let admin = |arguments: &[&str]| drop(bed.etcdctl(&members[0].direct, arguments));
+    let admin = |arguments: &[&str]| drop(bed.etcdctl(&members[0].etcd.url, arguments));
     for user in ["root", "client"] {
         admin(&["user", "add", user, "--no-password"]);
         admin(&["user", "grant-role", user, "root"]);
@@ -117,7 +117,7 @@ async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
     let relay = Relay::started(&bed, "n0", &members[0].url);
-    let mut direct = client(&bed, &members[0].direct).await;
+    let mut direct = client(&bed, &members[0].etcd.url).await;
     for key in 0..MIB {
         direct.put(format!("/big/{key}"), vec![b'x'; 1 << 20], None).await.unwrap();
     }

@@ -114,7 +114,7 @@ fn the_relay_accepts_exactly_the_clients_that_etcd_accepts() {
         good.iter().map(|name| (&**name, true)).chain(bad.iter().map(|name| (&**name, false))),
     );
     for (name, is_good) in &cases {
-        assert_eq!(setup.serves(&setup.member.direct, name), *is_good, "etcd and {name}");
+        assert_eq!(setup.serves(&setup.member.etcd.url, name), *is_good, "etcd and {name}");
     }
     for version in ["TLS1.3", "TLS1.2"] {
         setup.set_policy(&[("tls-max-version", version)]);
@@ -144,10 +144,10 @@ fn our_client_accepts_exactly_the_servers_that_etcdctl_accepts() {
     // Version 1 has no place for a host's name.
     cases.extend(good.iter().map(|name| (&**name, !name.starts_with("good-v1"))));
     cases.extend(bad.iter().map(|name| (&**name, false)));
-    let url = &setup.member.direct;
+    let url = &setup.member.etcd.url;
     for (name, is_good) in cases {
         // etcd reads its certificate for each handshake.
-        setup.install(name, &setup.member.dir, "server");
+        setup.install(name, &setup.member.etcd.pki(), "server");
         assert_eq!(setup.serves(url, "good-v1"), is_good, "{name}");
         if is_good {
             setup.wait_for_etcdctl(url, "good-v1");
@@ -161,7 +161,7 @@ fn our_client_accepts_exactly_the_servers_that_etcdctl_accepts() {
 #[ignore = "needs etcd and openssl"]
 fn the_relays_own_certificates_may_have_any_form_that_etcds_may_have() {
     let mut setup = Setup::new();
-    setup.install("good-ca-true", &setup.member.dir, "server");
+    setup.install("good-ca-true", &setup.member.etcd.pki(), "server");
     for (server, client) in [("good-chain", "good-v1"), ("good-one-file", "good-v1-chain")] {
         setup.install(server, &setup.relay.paths.pki(), "server");
         setup.install(client, &setup.relay.paths.pki(), "client");

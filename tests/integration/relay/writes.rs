@@ -63,15 +63,15 @@ async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_los
         })
     };
     block_in_place(|| {
-        (0..10).for_each(|_| move_leader(&bed, &members));
+        (0..10).for_each(|_| move_leader(&members));
         // The proposals that wait in a frozen leader are forwarded when it wakes.
-        let frozen = &members[leader(&bed, &members)];
+        let frozen = &members[leader(&members)];
         frozen.signal(Signal::STOP);
         sleep(Duration::from_secs(4));
         frozen.signal(Signal::CONT);
         for signal in [Signal::KILL, Signal::TERM] {
             all_reached();
-            let leader = leader(&bed, &members);
+            let leader = leader(&members);
             members[leader].stop(signal);
             members[leader].start();
         }
@@ -92,7 +92,7 @@ async fn each_write_is_applied_once_through_leader_moves_freezes_crashes_and_los
     let mut acknowledged = writers.join_all().await.concat();
     acknowledged.sort_unstable();
 
-    let mut direct = client(&bed, &members[0].direct).await;
+    let mut direct = client(&bed, &members[0].etcd.url).await;
     let end = direct.put(KEY, "end", None).await.unwrap().header().unwrap().revision();
     let mut history =
         direct.watch(KEY, Some(WatchOptions::new().with_start_revision(1))).await.unwrap();
@@ -232,7 +232,7 @@ async fn a_compaction_that_outlasts_the_relays_timeout_succeeds() {
     let physical = || Some(CompactionOptions::new().with_physical());
     let response = etcd.compact(revision, physical()).await.unwrap();
     assert_eq!(response.header().unwrap().revision(), revision);
-    let log = std::fs::read_to_string(members[0].dir.join("log")).unwrap();
+    let log = members[0].etcd.log();
     assert!(log.contains("finished scheduled compaction"), "it has waited for that");
     let again = etcd.compact(revision, physical()).await.unwrap_err();
     assert!(again.to_string().contains("has been compacted"), "{again}");

@@ -1,15 +1,13 @@
 //! A plain etcd of one member, which may be started on damaged data.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Client, ConnectOptions, GetOptions, Permission, PermissionType};
+use etcd_operator_test_etcd::{Member, ports};
 use tokio::runtime::Runtime;
-
-use crate::keeper::common::port;
 
 /// An etcd that neither serves nor exits in this time hangs.
 const PATIENCE: Duration = Duration::from_secs(20);
@@ -27,7 +25,7 @@ pub struct Program {
 }
 
 pub struct Etcd {
-    process: Child,
+    member: Member,
     pub client: Client,
     pub runtime: Runtime,
 }
@@ -40,8 +38,11 @@ pub struct Users {
 
 impl Program {
     pub fn new(etcd: &Path) -> Self {
-        let [peer, url] = [(); 2].map(|()| format!("http://127.0.0.1:{}", port()));
-        Self { dir: etcd.parent().unwrap().into(), peer, url }
+        Self {
+            dir: etcd.parent().unwrap().into(),
+            peer: ports::url("http"),
+            url: ports::url("http"),
+        }
     }
 
     /// Runs `etcdutl snapshot restore`, and returns whether that succeeded.
@@ -77,39 +78,30 @@ impl Program {
         flags: &[&str],
         shows_hang: fn(&str) -> bool,
     ) -> Result<Etcd, String> {
-        let (log, Self { peer, url, .. }) = (data.with_extension("log"), self);
-        let mut command = Command::new(self.dir.join("etcd"));
-        command.arg("--data-dir").arg(data);
-        command.args(["--listen-client-urls", url, "--advertise-client-urls", url]);
-        command.args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer]);
-        command.arg(format!("--initial-cluster=default={peer}")).args(flags);
-        command.args([
-            "--heartbeat-interval=10",
-            "--election-timeout=100",
-            "--snapshot-count=1000",
-        ]);
-        let process = command.stdout(Stdio::null()).stderr(File::create(&log).unwrap()).spawn();
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let client = runtime.block_on(Client::connect([url], None)).unwrap();
-        let (mut etcd, started) =
-            (Etcd { process: process.unwrap(), client, runtime }, Instant::now());
-        loop {
-            let text = String::from_utf8_lossy(&std::fs::read(&log).unwrap()).into_owned();
-            if text.contains("serving client traffic") || text.contains("serving insecure client") {
-                return Ok(etcd);
-            }
-            let has_ended = etcd.process.try_wait().unwrap().is_some();
-            if has_ended || shows_hang(&text) || started.elapsed() > PATIENCE {
-                return Err(text);
+        let mut member = Member::at("default", &self.url, &self.peer);
+        member.program = self.dir.join("etcd");
+        member.set_flag("data-dir", data.display());
+        member.set_flag("snapshot-count", 1000);
+        // Without syncs bbolt grows its file in another way, and the files are the subject here.
+        member.set_flag("unsafe-no-fsync", "false");
+        member.flags.extend(flags.iter().map(ToString::to_string));
+        member.start();
+        let started = Instant::now();
+        while !member.has_served() {
+            if !member.is_running() || shows_hang(&member.log()) || started.elapsed() > PATIENCE {
+                return Err(member.log());
             }
             std::thread::sleep(Duration::from_millis(10));
         }
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let client = runtime.block_on(Client::connect([&self.url], None)).unwrap();
+        Ok(Etcd { member, client, runtime })
     }
 }
 
 impl Etcd {
     pub fn pid(&self) -> u32 {
-        self.process.id()
+        self.member.pid()
     }
 
     /// The keys at a revision, or at the current one for 0, and the current revision.
@@ -161,11 +153,5 @@ impl Etcd {
             }
         });
         std::fs::write(file, bytes).unwrap();
-    }
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = (self.process.kill(), self.process.wait());
     }
 }

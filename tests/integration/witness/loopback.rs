@@ -1,14 +1,15 @@
 //! Runs the witness against a real API server and etcd on loopback. An undisturbed run is clean,
-//! and faults in etcd are detected. `tests/tools.sh` builds the programs if they are missing.
+//! and faults in etcd are detected.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use etcd_operator_test_etcd::temp_dir;
 use etcd_operator_witness::{Invariant, Options, Running, Verdict, Witness, sleep};
 use rustix::process::Signal;
 
-use crate::keeper::common::kill;
+use crate::api_server::ApiServer;
 use crate::wait::eventually;
 
 /// Writes per second around an outage. The witness does not slow down for the API server, which on
@@ -17,27 +18,14 @@ const LIGHT_RATE: u32 = 10;
 
 /// An etcd and an API server that are stopped when the test finishes.
 struct Loopback {
+    server: ApiServer,
     folder: tempfile::TempDir,
-    port: u16,
 }
 
 impl Loopback {
     fn up() -> Self {
-        let loopback =
-            Loopback { folder: tempfile::tempdir().unwrap(), port: crate::ports::reserve(10) };
-        loopback.script("up");
-        loopback
-    }
-
-    fn script(&self, verb: &str) {
-        let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/witness/loopback.sh");
-        let status = Command::new(script)
-            .arg(verb)
-            .arg(self.folder.path())
-            .env("LOOPBACK_PORT", self.port.to_string())
-            .status()
-            .unwrap();
-        assert!(status.success(), "loopback.sh {verb}: {status}");
+        let folder = temp_dir();
+        Self { server: ApiServer::started(folder.path()), folder }
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -47,18 +35,6 @@ impl Loopback {
     async fn witness(&self, rate: u32) -> Running {
         let options = Options::new(self.path("bed.json"), self.path("out"));
         Witness::start(Options { rate, ..options }).await.unwrap()
-    }
-
-    /// Sends a signal to one of the two processes.
-    fn signal(&self, process: &str, signal: Signal) {
-        let pid = std::fs::read_to_string(self.path(&format!("{process}.pid"))).unwrap();
-        assert!(kill(pid.trim().parse().unwrap(), signal), "{process} has exited");
-    }
-}
-
-impl Drop for Loopback {
-    fn drop(&mut self) {
-        self.script("down");
     }
 }
 
@@ -108,7 +84,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
     let loopback = Loopback::up();
     let running = loopback.witness(LIGHT_RATE).await;
     more_writes(&loopback).await;
-    loopback.signal("etcd", Signal::STOP);
+    loopback.server.etcd.signal(Signal::STOP);
     // On a busy machine, the API server keeps acknowledging committed writes for a while.
     loop {
         let acknowledged = journal_lines(&loopback);
@@ -117,7 +93,7 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
             break;
         }
     }
-    loopback.signal("etcd", Signal::CONT);
+    loopback.server.etcd.signal(Signal::CONT);
     more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.writes.longest_gap_ms > 2_500.0, "{verdict}");
@@ -129,23 +105,23 @@ async fn an_etcd_that_freezes_for_three_seconds_is_detected() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs etcd and Kubernetes; soak; alone"]
 async fn an_etcd_that_loses_acknowledged_writes_is_detected() {
-    let loopback = Loopback::up();
+    let mut loopback = Loopback::up();
     let running = loopback.witness(LIGHT_RATE).await;
     more_writes(&loopback).await;
     // Simulates a disk that loses acknowledged writes: both processes die and restart on older
     // data.
-    let data = loopback.path("data");
+    let data = loopback.server.etcd.data();
     let old = loopback.path("old");
-    loopback.signal("etcd", Signal::STOP);
+    loopback.server.etcd.signal(Signal::STOP);
     let copied = Command::new("cp").arg("-a").arg(&data).arg(&old).status().unwrap();
-    loopback.signal("etcd", Signal::CONT);
+    loopback.server.etcd.signal(Signal::CONT);
     assert!(copied.success());
     more_writes(&loopback).await;
-    loopback.signal("etcd", Signal::KILL);
-    loopback.signal("kube-apiserver", Signal::KILL);
+    loopback.server.etcd.stop();
+    loopback.server.stop();
     std::fs::rename(&data, loopback.path("new")).unwrap();
     std::fs::rename(&old, &data).unwrap();
-    loopback.script("again");
+    loopback.server.start();
     more_writes(&loopback).await;
     let verdict = running.stop().await.unwrap();
     assert!(verdict.broke(Invariant::FailedWrite), "{verdict}");

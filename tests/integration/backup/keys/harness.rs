@@ -141,8 +141,7 @@ pub fn fixture_bundle() -> Bundle {
 }
 
 fn kubernetes(program: &str) -> Command {
-    let directory = std::env::var("KUBE_BIN").expect("KUBE_BIN; see tests/tools.sh");
-    Command::new(Path::new(&directory).join(program))
+    Command::new(crate::api_server::kube_bin(program))
 }
 
 /// The output of a command, or its errors.

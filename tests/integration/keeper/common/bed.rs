@@ -6,11 +6,11 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_operator_node::contract::{Permission, PermissionKind};
+use etcd_operator_test_etcd::{Member, Timeouts, elect, temp_dir};
 use etcd_operator_types::KeeperPhase;
 
 use super::node::Node;
-use super::plain::Plain;
-use super::{etcd_bin, pki, port};
+use super::{etcd_bin, pki};
 use crate::wait::{PATIENCE, wait_for};
 
 /// The timeout of a call that can be retried.
@@ -20,28 +20,50 @@ const ATTEMPT: Duration = Duration::from_secs(3);
 pub struct Bed {
     pub tmp: tempfile::TempDir,
     pub ca: pki::Ca,
-    pub boot: Option<Plain>,
+    pub boot: Option<Member>,
+    /// Those of boot etcd and of each node that is not a sole voter.
+    timeouts: Timeouts,
 }
 
 impl Bed {
+    /// A cluster with real timeouts, for a test in which leaders die. The keepers restart their
+    /// etcds unasked, and wait for three election timeouts before a recovery.
     pub fn new() -> Self {
-        Self { tmp: tempfile::tempdir().unwrap(), ca: pki::Ca::new(), boot: None }
+        Self { tmp: temp_dir(), ca: pki::Ca::new(), boot: None, timeouts: Timeouts::Real }
     }
 
-    /// A cluster with boot etcd, which runs without a keeper.
+    /// A cluster whose first member stays the leader.
+    pub fn stable() -> Self {
+        Self { timeouts: Timeouts::Stable, ..Self::new() }
+    }
+
+    /// A cluster in which boot etcd stays the leader.
     pub fn with_boot() -> Self {
-        let mut bed = Self::new();
-        let boot = Plain::start(&bed, "boot");
-        bed.boot = Some(boot);
-        bed
+        Self::stable().and_boot()
     }
 
-    pub fn boot(&self) -> &Plain {
+    /// Starts boot etcd.
+    pub fn and_boot(mut self) -> Self {
+        self.boot = Some(self.start_plain(Member::new("boot", "https")));
+        self
+    }
+
+    /// Starts a new cluster without a keeper.
+    pub fn start_plain(&self, member: Member) -> Member {
+        let mut member = member.with_certificates(&self.ca);
+        member.set_timeouts(self.timeouts);
+        // The keeper sets the same limit. etcd 3.5 has a fixed one, and ignores the variable.
+        member.environment.push(("ETCD_MAX_LEARNERS".into(), "9".into()));
+        member.start_alone();
+        member
+    }
+
+    pub fn boot(&self) -> &Member {
         self.boot.as_ref().unwrap()
     }
 
     pub fn cluster_id(&self) -> String {
-        self.etcdctl(&self.boot().client, &["member", "list"])["header"]["cluster_id"]
+        self.etcdctl(&self.boot().url, &["member", "list"])["header"]["cluster_id"]
             .as_u64()
             .map(|id| format!("{id:016x}"))
             .unwrap()
@@ -73,10 +95,7 @@ impl Bed {
         args: &[&str],
         timeout: Duration,
     ) -> Result<serde_json::Value, String> {
-        let pki = self.tmp.path().join("ctl-pki");
-        if !pki.exists() {
-            self.ca.write(&pki, &[]);
-        }
+        let pki = self.client_pki();
         let output = Command::new(etcd_bin("etcdctl"))
             .args([
                 "--endpoints",
@@ -124,18 +143,31 @@ impl Bed {
         });
     }
 
-    /// etcd refuses membership changes for 5 s after a voter has connected, which is most of a
-    /// drain.
-    pub fn wait_until_removals_are_allowed(&self) {
-        let boot = &self.boot().client;
-        let learner = self.add_learner(boot, &format!("https://127.0.0.1:{}", port()));
-        self.remove(boot, &learner);
+    /// Writes this value to each key, over one connection.
+    pub fn put_all(&self, endpoint: &str, keys: impl IntoIterator<Item = String>, value: &str) {
+        let options = pki::client_options(&self.client_pki()).with_timeout(ATTEMPT);
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let connecting = etcd_client::Client::connect([endpoint], Some(options));
+        let mut etcd = runtime.block_on(connecting).unwrap();
+        for key in keys {
+            let put = || runtime.block_on(etcd.put(key.as_str(), value, None)).ok();
+            wait_for("a write", || format!("{key} at {endpoint}"), put);
+        }
+    }
+
+    /// The directory with the certificate of the test's own clients.
+    pub fn client_pki(&self) -> PathBuf {
+        let pki = self.tmp.path().join("ctl-pki");
+        if !pki.exists() {
+            self.ca.write(&pki, &[]);
+        }
+        pki
     }
 
     /// Holds a watch open on a member until the result is dropped, which prolongs the member's
     /// drain.
     pub fn watch(&self, endpoint: &str) -> OpenWatch {
-        let pki = self.tmp.path().join("ctl-pki");
+        let pki = self.client_pki();
         let mut child = Command::new(etcd_bin("etcdctl"))
             .args(["--endpoints", endpoint])
             .arg("--cacert")
@@ -180,7 +212,7 @@ impl Bed {
 
     /// A node with certificates and a marked data disk. Nothing runs on it yet.
     pub fn node(&self, name: &str) -> Node {
-        Node::new(self, name)
+        Node::new(self, name, self.timeouts)
     }
 
     /// A node whose keeper runs a new cluster of one member.
@@ -190,7 +222,11 @@ impl Bed {
 
     /// Like [`Self::bootstrapped`], with another etcd.
     pub fn bootstrapped_with(&self, name: &str, etcd: PathBuf) -> Node {
-        let mut node = self.node(name);
+        self.bootstrap(name, etcd, Timeouts::SoleVoter)
+    }
+
+    fn bootstrap(&self, name: &str, etcd: PathBuf, timeouts: Timeouts) -> Node {
+        let mut node = Node::new(self, name, timeouts);
         node.etcd = etcd;
         node.write_order();
         node.start_keeper();
@@ -200,6 +236,9 @@ impl Bed {
             o.permission =
                 Some(Permission { id: format!("boot-{name}"), kind: PermissionKind::Bootstrap })
         });
+        if timeouts != Timeouts::SoleVoter {
+            elect(&[node.as_voter()]);
+        }
         node.wait_ready();
         let identity = node.state().identity.unwrap();
         node.order.cluster_id = Some(identity.cluster_id);
@@ -219,7 +258,7 @@ impl Bed {
 
     /// A new cluster with this number of voters.
     pub fn voters(&self, count: u8, etcd: &Path) -> Vec<Node> {
-        let first = self.bootstrapped_with("cp1", etcd.to_owned());
+        let first = self.bootstrap("cp1", etcd.to_owned(), self.timeouts);
         let through = first.client();
         let mut nodes = vec![first];
         for number in 2..=count {
@@ -242,8 +281,8 @@ impl Bed {
         );
         node.write_order();
         node.start_keeper();
-        node.join(self, &self.boot().client);
-        self.promote(&self.boot().client, &node.member_id());
+        node.join(self, &self.boot().url);
+        self.promote(&self.boot().url, &node.member_id());
         node.wait_ready();
         node
     }
@@ -251,14 +290,14 @@ impl Bed {
     /// A node that has joined boot etcd's cluster and has been promoted.
     pub fn joined(&self, name: &str) -> Node {
         let node = self.learner(name);
-        self.promote(&self.boot().client, &node.member_id());
+        self.promote(&self.boot().url, &node.member_id());
         node.wait_ready();
         node
     }
 
     /// A node that has joined as a learner, so that boot etcd alone is the quorum.
     pub fn learner(&self, name: &str) -> Node {
-        self.learner_with(name, &etcd_bin("etcd"), &self.boot().client)
+        self.learner_with(name, &etcd_bin("etcd"), &self.boot().url)
     }
 
     /// A learner with this etcd, which has joined through the member at this URL.

@@ -3,13 +3,11 @@
 mod bed;
 mod host;
 mod node;
-mod plain;
 
 pub use bed::Bed;
 pub use etcd_operator_test_etcd::ports::port;
 pub use etcd_operator_test_etcd::{etcd_bin, kill, other_etcd, pki};
 pub use host::{copy_dir, is_etcd, keeper_bin};
 pub use node::Node;
-pub use plain::{Plain, plain_flags};
 
 pub use crate::wait::{PATIENCE, wait_for};

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use etcd_operator_node::contract::{EtcdSettings, FORMAT, Order, Paths, Run, State};
 use etcd_operator_node::files;
+use etcd_operator_test_etcd::{Timeouts, Voter, ports};
 use etcd_operator_types::KeeperPhase;
 use rustix::process::Signal;
 
@@ -34,7 +35,7 @@ pub struct Node {
 }
 
 impl Node {
-    pub(super) fn new(bed: &Bed, name: &str) -> Self {
+    pub(super) fn new(bed: &Bed, name: &str, timeouts: Timeouts) -> Self {
         let root = bed.tmp.path().join(name);
         let paths =
             Paths::new(&root.join("operator"), &root.join("etcd"), "kube-system", "kube-etcd");
@@ -42,7 +43,7 @@ impl Node {
         fs::create_dir_all(&paths.data).unwrap();
         fs::write(paths.marker(), name).unwrap();
         bed.ca.write(&paths.pki(), &["127.0.0.1".parse().unwrap()]);
-        let boot = bed.boot.as_ref().map(|b| b.client.clone());
+        let boot = bed.boot.as_ref().map(|boot| boot.url.clone());
         let order = Order {
             format: FORMAT,
             lineage: 1,
@@ -54,20 +55,24 @@ impl Node {
             member_name: format!("{name}-1"),
             run: Run::Run,
             etcd: EtcdSettings {
-                peer_url: format!("https://127.0.0.1:{}", port()),
-                client_url: format!("https://127.0.0.1:{}", port()),
+                peer_url: ports::url("https"),
+                client_url: ports::url("https"),
                 metrics_port: port(),
                 client_http_port: port(),
                 expose_metrics: false,
                 client_http: false,
                 max_learners: 0,
                 quota_backend_bytes: 0,
-                heartbeat_ms: 0,
-                election_ms: 0,
+                heartbeat_ms: timeouts.heartbeat_ms(),
+                election_ms: timeouts.election_ms(),
                 max_request_bytes: 0,
                 max_txn_ops: 0,
                 snapshot_count: 0,
-                extra_args: BTreeMap::new(),
+                extra_args: BTreeMap::from([
+                    ("initial-election-tick-advance".into(), timeouts.advances_ticks().to_string()),
+                    // Otherwise each new voter delays the next change of membership by 5 s.
+                    ("strict-reconfig-check".into(), "false".into()),
+                ]),
             },
             peers: boot.into_iter().collect(),
             permission: None,
@@ -96,6 +101,11 @@ impl Node {
 
     pub fn client(&self) -> String {
         self.order.etcd.client_url.clone()
+    }
+
+    pub(super) fn as_voter(&self) -> Voter {
+        let peer_url = self.order.etcd.peer_url.clone();
+        Voter { peer_url, pki: self.paths.pki(), log: self.log.clone() }
     }
 
     pub fn data_dir(&self) -> PathBuf {

@@ -88,9 +88,7 @@ fn last_of_three(bed: &Bed, etcd: &Path) -> (Node, Vec<Node>) {
 /// Like [`last_of_three`]. Also returns the survivor's last index before the last write.
 fn last_of_three_with_index(bed: &Bed, etcd: &Path) -> (Node, Vec<Node>, u64) {
     let mut nodes = bed.three_voters(etcd);
-    for n in 0..50 {
-        bed.etcdctl(&nodes[0].client(), &["put", &format!("k{n}"), "v"]);
-    }
+    bed.put_all(&nodes[0].client(), (0..50).map(|number| format!("k{number}")), "v");
     // The log is synced with each write, but the database only every 100 ms. This simulates a power
     // loss in between.
     let database = nodes[1].data_dir().join("member/snap/db");

@@ -2,19 +2,20 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use etcd_operator_etcd::wal::{self, DataDir, LogPosition};
 use etcd_operator_node::contract::{Recovery, RecoveryStep, Run};
 use etcd_operator_node::lineage::{KEY, Record};
+use etcd_operator_test_etcd::Member;
+use etcd_operator_test_etcd::http::Server;
 use etcd_operator_types::KeeperPhase;
 
 use super::{
     cluster, last_of_three_with_index, position, recovery, request, revision, survivor, value,
     wait_for_record, wait_step,
 };
-use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin, other_etcd, plain_flags, port};
+use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin, other_etcd};
 
 #[test]
 #[ignore = "needs etcd and etcd 3.5; soak; heavy"]
@@ -40,9 +41,7 @@ fn recovers_from_a_survivor(etcd: &Path) {
     let cut = truncate_commit(&node);
     assert!(cut.commit < cut.last_index, "{cut:?}");
     // For comparison, recover a copy with etcd's own procedure.
-    let plain = bed.tmp.path().join("plain");
-    copy_dir(&node.data_dir(), &plain);
-    let kept = value_after_force_new_cluster(&bed, etcd, &plain);
+    let kept = value_after_force_new_cluster(etcd, &node.data_dir());
     // A high-water mark that was written since then would have committed the write.
     if cut.commit <= before {
         assert_eq!(kept, None, "--force-new-cluster has kept what was not known to be committed");
@@ -167,24 +166,14 @@ fn truncate_commit(node: &Node) -> LogPosition {
     position(node)
 }
 
-/// The value of the last written key after `--force-new-cluster` on this data.
-fn value_after_force_new_cluster(bed: &Bed, etcd: &Path, data: &Path) -> Option<String> {
-    let pki = bed.tmp.path().join("plain-pki");
-    bed.ca.write(&pki, &["127.0.0.1".parse().unwrap()]);
-    let (client, peer) =
-        (format!("https://127.0.0.1:{}", port()), format!("https://127.0.0.1:{}", port()));
-    let flags = plain_flags("plain", data, &pki, &client, &peer)
-        .into_iter()
-        .filter(|flag| !flag.starts_with("--max-learners"));
-    let mut child = Command::new(etcd)
-        .args(flags)
-        .args([format!("--initial-cluster=plain={peer}"), "--force-new-cluster=true".into()])
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let read = bed.etcdctl(&client, &["get", "last"]);
-    child.kill().unwrap();
-    child.wait().unwrap();
+/// The value of the last written key after `--force-new-cluster` on a copy of this data.
+fn value_after_force_new_cluster(etcd: &Path, data: &Path) -> Option<String> {
+    let mut member = Member::new("plain", "http");
+    copy_dir(data, &member.data());
+    member.program = etcd.into();
+    member.set_flag("force-new-cluster", "true");
+    member.start();
+    let read = member.etcdctl(&["get", "last"]);
     read["kvs"][0]["value"].as_str().map(str::to_owned)
 }
 
@@ -195,18 +184,10 @@ fn data_with_a_corrupt_alarm_accepts_writes_after_a_recovery() {
     let mut node = bed.bootstrapped("cp1");
     let put = || bed.try_etcdctl(&node.client(), &["put", "key", "value"]);
     put().unwrap();
-    let pki = |file: &str| node.paths.pki().join(file);
-    let mut curl = Command::new("curl");
-    curl.arg("--cacert")
-        .arg(pki("ca.crt"))
-        .arg("--cert")
-        .arg(pki("client.crt"))
-        .arg("--key")
-        .arg(pki("client.key"));
-    let url =
-        format!("https://127.0.0.1:{}/v3/maintenance/alarm", node.order.etcd.client_http_port);
-    curl.args(["-fsS", "-d", r#"{"action":"ACTIVATE","alarm":"CORRUPT"}"#, &url]);
-    assert!(curl.status().unwrap().success());
+    let url = format!("https://127.0.0.1:{}", node.order.etcd.client_http_port);
+    let server = Server { url: &url, certificate: Some(&node.paths.pki().join("client.crt")) };
+    let alarm = br#"{"action":"ACTIVATE","alarm":"CORRUPT"}"#;
+    server.post("/v3/maintenance/alarm", &[], alarm).unwrap();
     assert!(put().unwrap_err().contains("corrupt cluster"));
     node.power_off();
     request(&node, &recovery("alarmed", survivor(&node)));

@@ -1,16 +1,14 @@
 //! Fills real etcds of three versions to a small quota, and applies the planned steps until they
 //! accept writes again.
 
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::time::Instant;
 
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::dial::Grpc;
-use etcd_operator_pki::{Ca, Names, Usage};
+use etcd_operator_pki::Ca;
 use etcd_operator_plan::{Plan, RollOutTimers, Step};
+use etcd_operator_test_etcd::{Cluster, other_etcd};
 use etcd_operator_types::HoldReason;
 use serde_json::json;
 
@@ -33,111 +31,27 @@ const VALUE: usize = 100 << 10;
 
 /// Three members on loopback, which are killed when this is dropped.
 struct Etcds {
-    folder: tempfile::TempDir,
-    bin: PathBuf,
-    members: Vec<Child>,
+    cluster: Cluster,
     urls: Vec<String>,
     ca: Arc<Ca>,
     tls: Tls,
 }
 
-impl Drop for Etcds {
-    fn drop(&mut self) {
-        for member in &mut self.members {
-            let _ = member.kill();
-            let _ = member.wait();
-        }
-    }
-}
-
-/// The folder with an etcd of this version: `etcd`, `etcd-3.5`, `etcd-3.7`.
-fn built(what: &str) -> PathBuf {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/bed/go/build.sh");
-    let built = Command::new(script).arg(what).stderr(Stdio::inherit()).output().unwrap();
-    assert!(built.status.success(), "{what} was not built");
-    PathBuf::from(String::from_utf8_lossy(&built.stdout).trim())
-}
-
-/// Ports that nobody listens on, below those that the kernel gives to outgoing connections.
-fn ports(count: usize) -> Vec<u16> {
-    let from = 9_000 + u16::try_from(std::process::id() % 100).unwrap() * 10;
-    let mut held: Vec<TcpListener> = Vec::new();
-    held.extend(
-        (from..11_000)
-            .filter_map(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).ok())
-            .take(count),
-    );
-    held.iter().map(|listener| listener.local_addr().unwrap().port()).collect()
-}
-
 impl Etcds {
-    fn start(what: &str) -> Self {
+    /// Starts this version: `etcd`, `etcd-3.5`, `etcd-3.7`.
+    fn start(version: &str) -> Self {
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let (folder, now) = (tempfile::tempdir().unwrap(), clock::now());
-        let (cert, key) = Ca::generate("etcd-ca", now).unwrap();
-        let ca = Ca::from_pem("etcd-ca", &cert, &key).unwrap();
-        let key = rcgen::KeyPair::generate().unwrap();
-        let csr =
-            rcgen::CertificateParams::default().serialize_request(&key).unwrap().pem().unwrap();
-        let names = Names { ips: &[IpAddr::V4(Ipv4Addr::LOCALHOST)], dns: &[] };
-        let server = ca.sign(&csr, "server", Usage::Server, names, now).unwrap();
-        let tls = ca.own_client("test", now).unwrap();
-        let write =
-            |name: &str, text: &[u8]| std::fs::write(folder.path().join(name), text).unwrap();
-        write("ca.crt", cert.as_bytes());
-        write("server.crt", server.as_bytes());
-        write("server.key", key.serialize_pem().as_bytes());
-        write("client.crt", &tls.cert);
-        write("client.key", &tls.key);
-
-        let ports = ports(6);
-        let peer = |n: usize| format!("http://127.0.0.1:{}", ports[n + 3]);
-        let urls: Vec<String> = (0..3).map(|n| format!("https://127.0.0.1:{}", ports[n])).collect();
-        let cluster = (0..3).map(|n| format!("m{n}={}", peer(n))).collect::<Vec<_>>().join(",");
-        let (bin, file) =
-            (built(what), |name: &str| folder.path().join(name).display().to_string());
-        let member = |n: usize| {
-            let args = [
-                ("name", format!("m{n}")),
-                ("data-dir", file(&format!("data-{n}"))),
-                ("listen-client-urls", urls[n].clone()),
-                ("advertise-client-urls", urls[n].clone()),
-                ("listen-peer-urls", peer(n)),
-                ("initial-advertise-peer-urls", peer(n)),
-                ("initial-cluster", cluster.clone()),
-                ("quota-backend-bytes", QUOTA.to_string()),
-                ("cert-file", file("server.crt")),
-                ("key-file", file("server.key")),
-                ("trusted-ca-file", file("ca.crt")),
-            ];
-            let log = std::fs::File::create(folder.path().join(format!("{n}.log"))).unwrap();
-            let args = args.map(|(name, value)| format!("--{name}={value}"));
-            Command::new(bin.join("etcd"))
-                .args(args)
-                .arg("--client-cert-auth")
-                .stdout(Stdio::null())
-                .stderr(log)
-                .spawn()
-                .unwrap()
-        };
-        let members = (0..3).map(member).collect();
-        Self { members, urls, ca: Arc::new(ca), tls, bin: built("etcd"), folder }
+        let mut cluster = Cluster::new(3, "https", &[&format!("--quota-backend-bytes={QUOTA}")]);
+        let program = other_etcd(version);
+        cluster.members.iter_mut().for_each(|member| member.program.clone_from(&program));
+        let urls = cluster.members.iter().map(|member| member.url.clone()).collect();
+        let ca = Ca::from_pem("etcd-ca", &cluster.ca.certificate, &cluster.ca.key).unwrap();
+        let tls = ca.own_client("test", clock::now()).unwrap();
+        Self { cluster: cluster.started(), urls, ca: Arc::new(ca), tls }
     }
 
-    fn etcdctl(&self, args: &[&str]) -> Result<String, String> {
-        let file = |name: &str| self.folder.path().join(name);
-        let mut command = Command::new(self.bin.join("etcdctl"));
-        command.args(["--endpoints", &self.urls[0], "--command-timeout=10s"]).args(args);
-        command
-            .arg("--cacert")
-            .arg(file("ca.crt"))
-            .arg("--cert")
-            .arg(file("client.crt"))
-            .arg("--key")
-            .arg(file("client.key"));
-        let out = command.output().unwrap();
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        if out.status.success() { Ok(text(&out.stdout)) } else { Err(text(&out.stderr)) }
+    fn etcdctl(&self, args: &[&str]) -> Result<serde_json::Value, String> {
+        self.cluster.members[0].try_etcdctl(args)
     }
 
     /// Writes until etcd reports that its quota is exceeded.
@@ -270,11 +184,7 @@ fn defragments_all_with_the_leader_last(steps: &[Step]) -> bool {
     kinds == ["Compact", "Defragment", "Defragment", "MoveLeader", "Defragment"]
 }
 
-/// One cluster at a time saturates the disk.
-static ONE_AT_A_TIME: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
-
 async fn recovers_from_nospace(what: &str) {
-    let _turn = ONE_AT_A_TIME.lock().await;
     let etcds = Etcds::start(what);
     let (mut view, mut state, context) = etcds.controller();
 
@@ -341,7 +251,6 @@ async fn real_etcd_3_7_accepts_writes_again_after_nospace() {
 #[tokio::test]
 #[ignore = "needs etcd; fills a database"]
 async fn real_etcd_is_compacted_at_the_newest_observed_revision() {
-    let _turn = ONE_AT_A_TIME.lock().await;
     let etcds = Etcds::start("etcd");
     let (mut view, mut state, context) = etcds.controller();
     observe_all_healthy(&mut view, &mut state, &context).await;
