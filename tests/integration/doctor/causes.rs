@@ -180,7 +180,7 @@ fn an_api_server_without_a_process_is_named_with_its_last_error() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd, ip and root"]
 fn a_lost_address_and_the_kubelets_old_server_are_named() {
     // No packet leaves this network.
     let network = Network::new();

@@ -68,7 +68,7 @@ fn idle_process(network: &Network, name: &str, flag: &str) -> Child {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd, ip and root"]
 fn a_node_that_is_a_container_is_not_taken_for_the_machine() {
     let network = Network::new();
     let mut cluster = Cluster::new(1, "http", &[]);
@@ -107,7 +107,7 @@ fn a_stopped_container_is_named_with_the_error_in_its_log() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd, ip and root"]
 fn a_configuration_file_is_valid_exactly_if_etcd_starts_with_it() {
     // Without the file's settings `doctor` tries etcd's default port, which is free in this network.
     let network = Network::new();

@@ -19,7 +19,7 @@ fn until_listening(cluster: &Cluster) {
 }
 
 #[test]
-#[ignore = "needs etcd, iptables and root; soak"]
+#[ignore = "needs etcd, iptables, ip and root; soak"]
 fn a_firewall_is_named_also_from_outside_of_the_members_network() {
     let (network, mut cluster) =
         (Network::new(), Cluster::new(2, "http", &[]).with_timeouts(Timeouts::Real));

@@ -119,7 +119,7 @@ fn a_missing_kubeconfig_is_left_out_and_a_broken_one_is_not_quoted() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, openssl and root"]
 fn doctor_finds_any_expiring_certificate_and_its_advice_renews_them_all() {
     let mut cluster = Cluster::new(1, "http", &[]);
     cluster.start_all();

@@ -183,7 +183,7 @@ fn a_distant_member_and_its_wrong_clock_are_found() {
 }
 
 #[test]
-#[ignore = "needs etcd and root; soak; heavy"]
+#[ignore = "needs etcd, ip and root; soak; heavy"]
 fn an_advertised_client_url_needs_a_listener_and_a_certificate() {
     let network = Network::new();
     let mut cluster = Cluster::new(1, "https", &[]);

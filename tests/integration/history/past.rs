@@ -8,6 +8,7 @@ use etcd_operator_backup::{
 };
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_past::{Answer, Keys, Question, Span, write_past};
+use etcd_operator_test_etcd::temp_dir;
 use etcd_operator_undo::{Pattern, Query};
 
 use super::harness::{History, State, Writes, assert_serves, now, runtime};
@@ -258,8 +259,7 @@ fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
     history.reaches(state.revision, &recording);
     drop(recording);
 
-    let (store, dir) =
-        (history.store().with_keys(history.keys.clone()), tempfile::tempdir().unwrap());
+    let (store, dir) = (history.store().with_keys(history.keys.clone()), temp_dir());
     let (out, space) =
         (dir.path().join("out.db"), DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 });
     let chain = history.catalog().chains(Moment::Latest, &TimeZone::UTC).unwrap().remove(0);
@@ -273,7 +273,7 @@ fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
-    let (history, dir) = (History::new(), tempfile::tempdir().unwrap());
+    let (history, dir) = (History::new(), temp_dir());
     let [own, other] = ["own", "other"].map(|name| {
         let (cluster, file) = (Cluster::start(1, &[]), dir.path().join(name));
         let recording = (name == "own").then(|| history.record(&cluster));

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use etcd_operator_backup::Name;
+use etcd_operator_test_etcd::temp_dir;
 
 use super::commands::{Recorder, record, snapshot, text};
 use super::harness::{History, State, assert_serves};
@@ -36,7 +37,7 @@ impl Scene {
             storage,
         };
         scene.put("common", 5, "value");
-        let backups = tempfile::tempdir().unwrap();
+        let backups = temp_dir();
         snapshot(&["save", text(backups.path()), "--endpoint", &scene.member().url], 0, "");
         snapshot(&["get", text(backups.path()), text(&scene.saved())], 0, "");
         scene.record_until("took the snapshot");
@@ -112,7 +113,7 @@ impl Scene {
     /// Returns what `snapshot get` has printed.
     #[track_caller]
     fn gets(&self, flags: &[&str], expected: &State) -> String {
-        let out = tempfile::tempdir().unwrap();
+        let out = temp_dir();
         let file = out.path().join("out.db");
         let said = snapshot(&[&["get", self.dir(), text(&file), "-i", KEY], flags].concat(), 0, "");
         assert_serves(&file, expected, &etcd_bin("etcd"));

@@ -130,7 +130,7 @@ fn a_kubeconfig_works_wherever_it_does_for_kubectl() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes; soak"]
+#[ignore = "needs etcd, Kubernetes, openssl and curl; soak"]
 fn the_api_is_reached_with_the_certificates_with_which_kubectl_reaches_it() {
     let cluster = Cluster::empty();
     let reaches_the_api = |setup: &str| {

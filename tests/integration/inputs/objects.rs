@@ -132,7 +132,7 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes; soak"]
+#[ignore = "needs etcd, Kubernetes and openssl; soak"]
 fn a_crlf_ca_is_used_a_corrected_schedule_applies_and_messages_are_escaped() {
     let cluster = with_crds();
     let controller = Controller::start(&cluster);

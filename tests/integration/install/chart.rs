@@ -74,7 +74,7 @@ fn assert_same(left: &Objects, right: &Objects) {
 }
 
 #[test]
-#[ignore = "needs helm, kubectl and openssl"]
+#[ignore = "needs helm and kubectl"]
 fn command_chart_and_kustomization_are_equal_with_the_defaults() {
     let shell = Shell::new();
     shell.make_ca("ca");
@@ -88,7 +88,7 @@ fn command_chart_and_kustomization_are_equal_with_the_defaults() {
 }
 
 #[test]
-#[ignore = "needs helm, kubectl and openssl"]
+#[ignore = "needs helm and kubectl"]
 fn command_chart_and_kustomization_are_equal_with_changed_values() {
     let shell = Shell::new();
     shell.make_ca("ca");

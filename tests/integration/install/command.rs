@@ -52,7 +52,7 @@ fn a_failed_check_or_a_dry_run_changes_nothing() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes; soak"]
+#[ignore = "needs etcd, Kubernetes and openssl; soak"]
 fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
     let cluster = Cluster::up();
     let stored = || pair(&cluster.get("kube-system", "secret/etcd-ca"));

@@ -71,7 +71,7 @@ fn a_reinstall_keeps_the_settings_that_its_flags_omit() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes; soak"]
+#[ignore = "needs etcd, Kubernetes and Git; soak"]
 fn the_released_kustomization_is_upgraded_with_its_edits() {
     let cluster = Cluster::up();
     let ns = "kube-system";
@@ -158,7 +158,7 @@ fn edits_that_would_be_misread_are_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes; soak"]
+#[ignore = "needs etcd, Kubernetes and openssl; soak"]
 fn renewing_the_ca_keeps_the_other_trusted_cas() {
     let cluster = Cluster::up();
     cluster.shell.make_ca("clients");

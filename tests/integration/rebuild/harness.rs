@@ -7,6 +7,7 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use etcd_operator_backup::Store;
 use etcd_operator_backup::keys::{self, Node};
+use etcd_operator_test_etcd::temp_dir;
 use tempfile::TempDir;
 
 use crate::history::harness::runtime;
@@ -24,7 +25,7 @@ pub struct Machines {
 impl Machines {
     /// Starts the old machine's etcd and API server.
     pub fn up() -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let dir = temp_dir();
         let tools = ["PATH", "KUBE_BIN", "ETCD_BIN"];
         let mut shell = Command::new("unshare")
             .args(["--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "bash"])

@@ -10,7 +10,7 @@ const NAMES: &str = ".items[*].metadata.name";
 const WAITS_FOR_API: &str = "waiting for this node's API server";
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, ip and root"]
 fn each_refusal_names_the_way_out_and_changes_nothing() {
     let mut machines = Machines::up();
     machines.refuses("rebuild_node --yes", &["SOURCE has no backup"]);
@@ -59,7 +59,7 @@ fn each_refusal_names_the_way_out_and_changes_nothing() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, ip and root"]
 fn a_backup_that_grows_during_the_checks_is_refused() {
     let mut machines = Machines::up();
     machines.ok("back_up && mv backup earlier && mkdir backup");
@@ -76,7 +76,7 @@ fn a_backup_that_grows_during_the_checks_is_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, ip and root"]
 fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_its_writes() {
     let mut machines = Machines::up();
     let uid = machines.get("etcd/kube-etcd", ".metadata.uid");
@@ -141,7 +141,7 @@ fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, ip and root"]
 fn an_earlier_moment_returns_with_copied_keys_under_the_old_name_at_a_new_endpoint() {
     let mut machines = Machines::up();
     let moment = machines.ok("upload_config /controlPlaneEndpoint/d > /dev/null && back_up");
@@ -166,7 +166,7 @@ fn an_earlier_moment_returns_with_copied_keys_under_the_old_name_at_a_new_endpoi
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm and root"]
+#[ignore = "needs etcd, kubeadm, ip and root"]
 fn the_plan_names_what_workloads_and_the_network_need_on_another_machine() {
     let mut machines = Machines::up();
     machines.ok("kubectl label node cp1 ingress=true kubernetes.io/hostname=cp1");

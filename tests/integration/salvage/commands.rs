@@ -158,14 +158,7 @@ fn a_damaged_database_with_a_right_digest_is_neither_verified_nor_restored() {
     let bytes = destroy(&db, &last_written(&source.etcd.keys(0).unwrap().0, 100..400));
     fs::write(&out, [&bytes[..], &Sha256::digest(&bytes)].concat()).unwrap();
     let packed = out.with_extension("zst");
-    assert!(
-        std::process::Command::new("zstd")
-            .args(["-q", "-o"])
-            .args([&packed, &out])
-            .status()
-            .unwrap()
-            .success()
-    );
+    fs::write(&packed, zstd::encode_all(fs::File::open(&out).unwrap(), 0).unwrap()).unwrap();
     let restored = data.join("restored");
     for file in [&out, &packed] {
         for arguments in
