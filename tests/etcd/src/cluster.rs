@@ -73,7 +73,7 @@ impl Cluster {
 
     /// Starts all members, and waits until each serves. With stable timeouts the first one leads.
     pub fn start_all(&mut self) {
-        self.members.iter_mut().for_each(Member::start);
+        self.members.iter_mut().for_each(Member::start_listening);
         let elected = self.elect_if_stable();
         self.members.iter().for_each(Member::wait_until_serving);
         if elected.is_some_and(|index| index != 0) {

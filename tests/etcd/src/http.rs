@@ -1,6 +1,6 @@
 //! Single HTTP requests, so that no test needs curl.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::sync::Arc;
@@ -66,11 +66,19 @@ impl Response {
 
 fn exchange(mut stream: impl Read + Write, request: &[u8]) -> io::Result<Response> {
     stream.write_all(request)?;
-    let mut text = String::new();
-    stream.read_to_string(&mut text)?;
-    let is_success = text.split(' ').nth(1).is_some_and(|status| status.starts_with('2'));
-    match text.split_once("\r\n\r\n") {
-        Some((head, body)) if is_success => Ok(Response { head: head.into(), body: body.into() }),
-        _ => Err(io::Error::other(text)),
+    let mut reader = BufReader::new(stream);
+    let mut response = Response { head: String::new(), body: String::new() };
+    while reader.read_line(&mut response.head)? > "\r\n".len() {}
+    let status = response.head.split(' ').nth(1).unwrap_or_default();
+    // etcd's peer port takes 5 s to close a connection, so the end of the stream is the last resort.
+    let length = match response.header("Content-Length") {
+        Some(length) => length.parse().unwrap(),
+        None if status == "204" => 0,
+        None => u64::MAX,
+    };
+    reader.take(length).read_to_string(&mut response.body)?;
+    if !status.starts_with('2') {
+        return Err(io::Error::other(response.head + &response.body));
     }
+    Ok(response)
 }

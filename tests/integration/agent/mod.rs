@@ -15,7 +15,6 @@ use etcd_operator_api::member::{
 use futures::StreamExt as _;
 use harness::{Bed, CLUSTER, NODE};
 use kube::api::{WatchEvent, WatchParams};
-use rustix::process::Signal;
 use serde_json::json;
 
 use crate::wait::{PATIENCE, eventually};

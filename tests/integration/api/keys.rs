@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::controller::start_controller;
 use super::harness::{Api, BOOT_ENDPOINT, ROOT, cluster, self_hosted};
-use crate::keeper::common::{etcd_bin, other_etcd};
+use crate::keeper::common::other_etcd;
 use crate::wait::{timeout_flag, wait_for_text};
 
 /// A key pair of age.

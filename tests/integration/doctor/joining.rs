@@ -160,6 +160,7 @@ fn members_that_have_swapped_addresses_are_told_to_take_the_old_ones() {
     let configure = |cluster: &mut Cluster, peers: [&String; 2]| {
         for (member, peer) in cluster.members.iter_mut().zip(peers) {
             member.stop();
+            member.peer.clone_from(peer);
             member.flags.extend([
                 format!("--initial-cluster=m0={first},m1={second}"),
                 format!("--listen-peer-urls={peer}"),

@@ -6,10 +6,8 @@ use std::sync::mpsc;
 
 use etcd_operator_test_etcd::Member;
 use etcd_operator_test_etcd::pki::Ca;
-use serde_json::Value;
 
-use crate::install::harness::{Cluster, ROOT, Shell};
-use crate::keeper::common::Bed;
+use crate::install::harness::{Cluster, Shell};
 
 const CLIENT: &str =
     "export ETCDCTL_CACERT=api/ca.crt ETCDCTL_CERT=api/admin.crt ETCDCTL_KEY=api/admin.key";

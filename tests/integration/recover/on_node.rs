@@ -14,7 +14,7 @@ use etcd_operator_test_etcd::{Member, ports};
 use etcd_operator_types::KeeperPhase;
 
 use super::harness::{recover, until_stored};
-use crate::keeper::common::{Bed, Node, etcd_bin, pki, port, wait_for};
+use crate::keeper::common::{Bed, Node, etcd_bin, pki, wait_for};
 
 fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
     recover(node, &[&["renew-certs", "--ca-key", ca_key.to_str().unwrap()], more].concat())

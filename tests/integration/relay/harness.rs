@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -72,7 +72,7 @@ fn start_behind_proxy(mut etcd: fixture::Member) -> Member {
     proxy(advertised, url::address(&etcd.url).unwrap().port(), Arc::clone(&loses_answers));
     let url = format!("https://127.0.0.1:{advertised}");
     etcd.set_flag("advertise-client-urls", &url);
-    etcd.start();
+    etcd.start_listening();
     Member { etcd, url, loses_answers }
 }
 

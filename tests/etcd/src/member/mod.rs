@@ -16,6 +16,9 @@ use crate::programs::{has_exited, is_stopped};
 use crate::wait::wait_for;
 use crate::{Timeouts, Voter, etcd_bin, kill, ports, temp_dir};
 
+const SERVES_CLIENTS: &str = "serving client traffic";
+const SERVES_PEERS: &str = "serving peer traffic";
+
 /// An etcd that is killed when this is dropped. By default it is a cluster of its own.
 pub struct Member {
     /// Its name.
@@ -145,6 +148,13 @@ impl Member {
         self.show_process(self.pid());
     }
 
+    /// Starts the process, and waits until it responds to its peers. New members that start at the
+    /// same time would query each other until a timeout.
+    pub fn start_listening(&mut self) {
+        self.start();
+        self.wait_for_output(SERVES_PEERS);
+    }
+
     /// Starts the only voter of a cluster, and waits until it serves, whatever its timeouts.
     pub fn start_alone(&mut self) {
         self.start();
@@ -172,15 +182,12 @@ impl Member {
 
     /// Whether it has found a leader since its last start, and has caught up with it.
     pub fn has_served(&self) -> bool {
-        self.log().contains("serving client traffic")
+        self.log().contains(SERVES_CLIENTS)
     }
 
     /// Waits for [`Self::has_served`].
     pub fn wait_until_serving(&self) {
-        wait_for(&format!("{} to serve", self.name), String::new, || {
-            assert!(self.is_running(), "{} has exited", self.name);
-            self.has_served().then_some(())
-        });
+        self.wait_for_output(SERVES_CLIENTS);
     }
 
     /// Starts an etcd that is expected to fail, and returns its output.
@@ -240,6 +247,17 @@ impl Member {
     /// Whether it runs and is not frozen.
     pub(crate) fn is_active(&self) -> bool {
         self.process.is_some() && !is_stopped(self.pid())
+    }
+
+    fn wait_for_output(&self, phrase: &str) {
+        wait_for(
+            phrase,
+            || self.name.clone(),
+            || {
+                assert!(self.is_running(), "{} has exited", self.name);
+                self.log().contains(phrase).then_some(())
+            },
+        );
     }
 
     fn command(&self, program: &Path) -> Command {
