@@ -270,6 +270,8 @@ fn bad_arguments_are_explained(root: &Path) {
         "/nowhere",
     ]);
     assert!(text.contains("check --cluster"), "{text}");
-    let (ok, text) = recover(&[root.join("cp1.log").to_str().unwrap()]);
+    let log = root.join("cp1.log");
+    std::fs::write(&log, r#"{"level":"info","msg":"starting etcd server"}"#).unwrap();
+    let (ok, text) = recover(&[log.to_str().unwrap()]);
     assert!(!ok && text.contains("not a report"), "{text}");
 }

@@ -168,7 +168,9 @@ impl Member {
     /// is moved aside.
     pub fn join_anew(&mut self, other: &Self) {
         let _ = fs::rename(self.data(), self.root.join("data.old"));
-        let added = other.etcdctl(&["member", "add", &self.name, "--peer-urls", &self.peer]);
+        // A second voter would cost the quorum until it runs, and its start waits for that quorum.
+        let added =
+            other.etcdctl(&["member", "add", &self.name, "--learner", "--peer-urls", &self.peer]);
         let entries = added["members"].as_array().unwrap().iter().map(|listed| {
             let name = listed["name"].as_str().unwrap_or(&self.name);
             format!("{name}={}", listed["peerURLs"][0].as_str().unwrap())
@@ -178,6 +180,8 @@ impl Member {
         self.set_flag("initial-cluster-state", "existing");
         self.start();
         self.wait_until_serving();
+        other.etcdctl(&["member", "promote", &format!("{:x}", self.id())]);
+        self.etcdctl(&["get", "any"]);
     }
 
     /// Whether it has found a leader since its last start, and has caught up with it.
