@@ -11,6 +11,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
+# Go's compiler spends less time collecting garbage, for more memory.
+export GOGC=400 GOMEMLIMIT=2GiB
 
 has_conda() { command -v micromamba > /dev/null; }
 

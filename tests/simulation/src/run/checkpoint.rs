@@ -34,7 +34,7 @@ impl Checkpoint {
             return None;
         }
         let case = undisturbed(case);
-        with_paused_clock(async {
+        with_paused_clock(async || {
             let started = Instant::now();
             let mut simulation = Simulation::new(&case);
             if !simulation.converges().await {
@@ -65,7 +65,7 @@ impl Checkpoint {
     #[must_use]
     pub fn simulate(&self, case: &Case) -> Outcome {
         assert_eq!(undisturbed(case), self.case, "another setup");
-        with_paused_clock(async {
+        with_paused_clock(async || {
             tokio::time::advance(self.took).await;
             let disks = self.disks.copy().expect("temporary files");
             let mut simulation =

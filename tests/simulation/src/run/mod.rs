@@ -42,7 +42,7 @@ const RELAY_REPAIRED_MS: Ms = 200_000;
 /// If the runtime or the temporary files cannot be created.
 #[must_use]
 pub fn simulate(case: &Case) -> Outcome {
-    with_paused_clock(async {
+    with_paused_clock(async || {
         let mut simulation = Simulation::new(case);
         if simulation.converges().await {
             simulation.resume().await
@@ -52,7 +52,20 @@ pub fn simulate(case: &Case) -> Outcome {
     })
 }
 
-fn with_paused_clock<T>(future: impl Future<Output = T>) -> T {
+/// Without optimization, a reconcile needs more than the 2 MiB of a test's thread.
+const STACK_BYTES: usize = 8 << 20;
+
+fn with_paused_clock<T: Send>(simulation: impl AsyncFnOnce() -> T + Send) -> T {
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new()
+            .stack_size(STACK_BYTES)
+            .spawn_scoped(scope, || run_on_this_thread(simulation()))
+            .expect("a thread");
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+fn run_on_this_thread<T>(future: impl Future<Output = T>) -> T {
     let _ = rustls::crypto::ring::default_provider().install_default();
     clock::simulate();
     if std::env::var_os("RUST_LOG").is_some() {
