@@ -41,7 +41,7 @@ clean_up() {
 # Returns if the bed can run here. Otherwise it runs the demo on kind instead, or says what each of the two lacks.
 choose_platform() {
     local bed_lacks kind_lacks
-    if bed_lacks=$(tests/machine.sh root rust go && tests/machine.sh bed); then return; fi
+    if bed_lacks=$(tests/machine.sh root rust go && tests/machine.sh scenarios); then return; fi
     printf 'The test bed cannot run here:\n  %s\n' "${bed_lacks//$'\n'/$'\n  '}" >&2
     if [ "${1:-}" = kubeadm ]; then
         echo "docs/kind.md shows an adoption on kind, which needs no root." >&2

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Checks within seconds what this machine can do. Prints a line for each thing that is missing, and then fails.
 # usage: machine.sh bed          runs the test bed; if only Debian packages are missing, they are installed
+#        machine.sh scenarios    also has the memory and the free disk that the demo and the scenarios need
 #        machine.sh ABILITY...   rust: builds the operator            root: mounts file systems and creates namespaces
 #                                go: builds etcd and other tools      kind: creates a kind cluster
 set -uo pipefail
@@ -54,12 +55,17 @@ check_kernel() {
     can_mount_overlay || echo "$PWD/target cannot hold an overlay file system: put the source on ext4 or XFS, in a container on a volume"
 }
 
-check_resources() {
+# usage: check_disk [PERCENT]   The nodes, their images and a frozen copy take 6 GiB, and that share of the disk must stay free.
+check_disk() {
+    df -Pk target 2> /dev/null | awk -v percent="${1:-0}" 'NR == 2 && $4 < (needed = $2 * percent / 100 + 6 * 2^20) {
+        printf "%s has %d GiB free, and %.1f are needed%s\n", $6, $4 / 2^20, needed / 2^20, percent ? " (6 GiB and " percent "% of its size)" : ""}'
+}
+
+check_room_for_scenarios() {
     # The kernel keeps a part of the 8 GB for itself.
     awk '/^MemTotal/ && $2 < 7e6 {printf "the machine has %.1f GB of memory, and 8 are needed\n", $2 / 1e6}' /proc/meminfo
     # The nodes share this disk, and take no backup unless 15% of it are free.
-    df -Pk target | awk 'NR == 2 && $4 < (needed = $2 * 0.15 + 6 * 2^20) {
-        printf "%s has %d GiB free, and %d are needed (6 GiB and 15%% of its size)\n", $6, $4 / 2^20, needed / 2^20 + 1}'
+    check_disk 15
 }
 
 check_network() {
@@ -92,12 +98,13 @@ check_kind() {
 [ "$(uname -s)" = Linux ] || { echo "This needs Linux, because the nodes run the binary that it builds."; exit 1; }
 case ${1:-} in
     rust | go | root | kind) require "${@/#/check_}" ;;
-    bed)
+    bed | scenarios)
         # In stages, so that nothing is installed on a machine that could not run the bed anyway.
         require check_root
-        require check_go check_kernel check_resources
+        require check_go check_kernel check_disk
+        [ "$1" = bed ] || require check_room_for_scenarios
         require check_packages
         require check_network
         ;;
-    *) echo "usage: machine.sh bed, or machine.sh rust|go|root|kind..." >&2; exit 2 ;;
+    *) echo "usage: machine.sh bed|scenarios, or machine.sh rust|go|root|kind..." >&2; exit 2 ;;
 esac

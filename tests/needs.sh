@@ -5,7 +5,7 @@
 obstacle_to() {
     case $1 in
         root) tests/machine.sh root ;;
-        'a test bed') tests/machine.sh bed ;;
+        'a test bed') tests/machine.sh scenarios ;;
         'a loop device') losetup --find > /dev/null 2>&1 || echo "the kernel offers none to this user" ;;
         curl | iptables | jq | npm | openssl | strace | zstd) tests/packages.sh "$1" ;;
         ip) tests/packages.sh iproute2 ;;
