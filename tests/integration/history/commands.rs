@@ -13,6 +13,14 @@ use crate::keeper::common::{etcd_bin, wait_for};
 
 pub struct Recorder(Child);
 
+impl Recorder {
+    /// Sends Ctrl-C, and waits until it has exited without an error.
+    pub fn interrupt(&mut self) {
+        kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
+        assert!(self.0.wait().unwrap().success());
+    }
+}
+
 impl Drop for Recorder {
     fn drop(&mut self) {
         self.0.kill().unwrap();
@@ -182,8 +190,7 @@ fn an_interrupted_recorder_stores_the_last_changes() {
     let (mut recorder, says) = record(&cluster.members[0], dir, &[]);
     says("took the snapshot");
     let revision = Writes::new().make(&cluster.members[0], 5).revision;
-    kill_process(Pid::from_child(&recorder.0), Signal::INT).unwrap();
-    assert!(recorder.0.wait().unwrap().success());
+    recorder.interrupt();
     assert!(history.catalog().windows().iter().any(|window| window.last >= revision));
     says("recorded up to revision");
 }
@@ -202,7 +209,6 @@ fn an_interrupted_recorder_warns_if_it_cannot_store_the_last_changes() {
         std::fs::write(&segments, "").ok()
     });
     Writes::new().make(&cluster.members[0], 5);
-    kill_process(Pid::from_child(&recorder.0), Signal::INT).unwrap();
-    assert!(recorder.0.wait().unwrap().success());
+    recorder.interrupt();
     says("Warning: the changes of the last seconds may not be recorded");
 }

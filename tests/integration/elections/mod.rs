@@ -1,0 +1,34 @@
+//! The commands that talk to etcd, while it elects a leader or a member lags.
+
+mod dead_leader;
+mod disturbance;
+mod dropped_proposals;
+mod every_command;
+
+use etcd_operator_test_etcd::Member;
+use etcd_operator_test_etcd::http::Server;
+
+const QUOTA: &str = "--quota-backend-bytes=8000000";
+const FIX: [&str; 2] = ["--fix", "--yes"];
+
+/// Raises the alarm NOSPACE with old revisions of one key. Larger values could leave so many free
+/// pages that the repair needs no compaction.
+fn fill_database(leader: &Member) {
+    leader.put_all(std::iter::repeat("churn".to_owned()), 20_000);
+}
+
+/// The value of the first metric whose line starts with this text.
+fn metric(member: &Member, prefix: &str) -> u64 {
+    let certificate = member.pki().join("client.crt");
+    let server = Server { url: &member.url, certificate: Some(&certificate) };
+    let page = server.get("/metrics").unwrap().body;
+    let line = page.lines().find(|line| line.starts_with(prefix)).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+/// Asks a leader to hand over. Unlike `Cluster::move_leader`, this accepts that it may never happen.
+fn request_transfer(leader: &Member, successor: u64) {
+    // etcd responds only if it sees that successor lead. The transfer outlasts the request.
+    let limit = std::time::Duration::from_secs(1);
+    leader.call(async |etcd| drop(tokio::time::timeout(limit, etcd.move_leader(successor)).await));
+}
