@@ -16,6 +16,8 @@ export BED_NODES BOOT_NODE SIZE API_SERVER_ETCD
 # The caches are outside of the checkout, so that a fresh clone finds what an earlier one built.
 export BED_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/etcd-operator-bed
 export CARGO_TARGET_DIR ?= $(BED_CACHE)/target-$(shell sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)
+# Incremental compilation slows the first build down. Set it to 1 if you edit and build in turns.
+export CARGO_INCREMENTAL ?= 0
 
 BUILT = $(CARGO_TARGET_DIR)/$(shell uname -m)-unknown-linux-gnu/debug
 RELEASE_BIN = $(dir $(BUILT))release/etcd-operator

@@ -54,14 +54,12 @@ choose_platform() {
     exit 1
 }
 
-install_tools() {
-    tests/toolchain.sh
-    for tool in helm kubernetes; do tests/tools.sh "$tool"; done
-}
+install_tools() { for tool in etcd helm kubernetes; do tests/tools.sh "$tool"; done; }
 
 build() {
+    tests/toolchain.sh
     # Beside cargo, which cannot keep all cores busy from start to end.
-    tests/tools.sh etcd &
+    install_tools &
     # Flags in the environment would replace those of .cargo/config.toml, which make the binary static.
     env -u RUSTFLAGS cargo build --locked --workspace --bin etcd-operator --bin bed --bin workload
     wait $!
@@ -203,8 +201,7 @@ choose_platform "$@"
 trap clean_up EXIT
 trap 'exit 130' INT TERM
 echo "The details are in $log."
-step "Installing Kubernetes and Helm (without micromamba, the first time: 7 min)" install_tools
-step "Building the operator and etcd (the first time: 10 min on 2 cores)" build
+step "Building the operator, and installing etcd and Kubernetes (the first time: 5 to 20 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
 export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH:/usr/sbin:/sbin

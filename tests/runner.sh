@@ -17,8 +17,6 @@ lanes=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20
 [[ $lanes =~ ^[1-9][0-9]?$ ]] || die "SOAK_LANES=$lanes: give a number of beds from 1 to 99"
 
 scratch=$(mktemp -d)
-WORLD_DISKS=$(mktemp -d -p /dev/shm 2> /dev/null || mktemp -d)
-export WORLD_DISKS
 touch "$scratch"/{counts,obstacles}
 has_beds=''
 # The file to which the output of the checks and of nextest is appended.
@@ -33,7 +31,7 @@ clean_up() {
         "$BED" down || true
         rm -rf target/bed/frozen/scenario-*
     fi
-    rm -rf "$scratch" "$WORLD_DISKS"
+    rm -rf "$scratch"
 }
 trap clean_up EXIT
 trap 'exit 130' INT TERM
@@ -177,7 +175,7 @@ suite() {
 # usage: on_loopback NAME SELECTION
 on_loopback() {
     provide_all "$2"
-    # .config/nextest.toml says how many of these threads a test takes. ports.rs has ranges for 20 tests.
+    # .config/nextest.toml says how many of these threads a test takes. More of them would need too much memory.
     local threads=$((3 * $(nproc)))
     suite "$1" "$2" --profile integration --test-threads $((threads < 18 ? threads : 18))
 }

@@ -171,7 +171,7 @@ trap clean_up EXIT
 trap 'exit 130' INT TERM HUP PIPE
 
 echo "The details are in $log."
-step "Building the operator (the first time: 10 min on 2 cores)" build_operator "$image" "$work/bin"
+step "Building the operator (the first time: 5 to 10 min on 2 cores)" build_operator "$image" "$work/bin"
 # Another run may have created the cluster during the build.
 require_no_cluster
 has_cluster=1

@@ -19,7 +19,7 @@ const TIME_SLACK: Ms = 25 * SECOND;
 
 /// Folds a moment, compares it with the true state key by key, and returns its revision.
 pub async fn fold(store: &Store, moment: Moment) -> Result<i64, Error> {
-    let dir = tempfile::tempdir_in(crate::scratch()).unwrap();
+    let dir = etcd_operator_test_etcd::temp_dir();
     let space = DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 };
     let out = dir.path().join("db");
     let revision = extract(store, moment, &TimeZone::UTC, &out, &space).await?.revision;

@@ -145,7 +145,7 @@ impl Etcd {
     }
 
     fn database(revision: i64) -> std::io::Result<(Vec<u8>, Snapshot)> {
-        let mut file = tempfile::tempfile_in(crate::scratch())?;
+        let mut file = tempfile::tempfile_in(etcd_operator_test_etcd::temp_dir())?;
         let mut writer = Writer::new(file.try_clone()?)?;
         for number in revision - KEYS + 1..=revision {
             let Event { is_deletion, record } = event(number);

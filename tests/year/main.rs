@@ -13,8 +13,6 @@ mod nodes;
 mod owner;
 mod store;
 
-use std::path::PathBuf;
-
 /// SplitMix64.
 pub struct Random(u64);
 
@@ -44,9 +42,4 @@ fn simulate(test: impl AsyncFnOnce(Random)) {
         clock::start();
         test(Random(seed)).await;
     });
-}
-
-/// The directory for temporary files. It is in memory if possible, because each fold syncs its result.
-fn scratch() -> PathBuf {
-    Some(PathBuf::from("/dev/shm")).filter(|dir| dir.is_dir()).unwrap_or_else(std::env::temp_dir)
 }

@@ -25,9 +25,6 @@ use crate::case::BootIs;
 use crate::versions::VERSION;
 use crate::{CLUSTER, NAMESPACE, REPOSITORY, etcd};
 
-/// The prefix of the temporary directories.
-const PREFIX: &str = "etcd-operator-world-";
-
 /// How much of an order a keeper checks.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum OrderCheck {
@@ -74,17 +71,8 @@ pub(crate) fn client_url(world: &World, member: &Listed) -> String {
 impl Disks {
     /// Creates the disks of new nodes, with boot etcd's manifest and data on its node.
     pub(crate) fn new(world: &World, boot_is: BootIs) -> std::io::Result<Self> {
-        // tests/suites.sh names a directory that it removes even if the test is killed.
-        let memory = std::env::var_os("WORLD_DISKS").unwrap_or_else(|| "/dev/shm".into());
-        let memory = Path::new(&memory);
-        let mut builder = tempfile::Builder::new();
-        builder.prefix(PREFIX);
-        // The agents' preflight asks for 1 GiB.
-        let has_room = rustix::fs::statvfs(memory)
-            .is_ok_and(|s| s.f_bavail.saturating_mul(s.f_frsize) > 2 << 30);
-        let root = if has_room { builder.tempdir_in(memory)? } else { builder.tempdir()? };
         let mut disks = Self {
-            root,
+            root: etcd_operator_test_etcd::temp_dir(),
             keepers: world.nodes.iter().map(|_| KeeperProcess::default()).collect(),
             relays: vec![RelayProcess::default(); world.nodes.len()],
             sockets: vec![None; world.nodes.len()],
@@ -118,8 +106,7 @@ impl Disks {
 
     /// Copies the disks to a new directory.
     pub(crate) fn copy(&self) -> std::io::Result<Self> {
-        let above = self.root.path().parent().unwrap_or(Path::new("/tmp"));
-        let root = tempfile::Builder::new().prefix(PREFIX).tempdir_in(above)?;
+        let root = etcd_operator_test_etcd::temp_dir();
         copy(self.root.path(), root.path())?;
         let (keepers, sockets) = (self.keepers.clone(), self.sockets.clone());
         Ok(Self {
