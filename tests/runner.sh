@@ -17,7 +17,7 @@ lanes=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20
 [[ $lanes =~ ^[1-9][0-9]?$ ]] || die "SOAK_LANES=$lanes: give a number of beds from 1 to 99"
 
 scratch=$(mktemp -d)
-touch "$scratch"/{counts,obstacles}
+touch "$scratch"/{counts,matches,obstacles}
 has_beds=''
 # The file to which the output of the checks and of nextest is appended.
 transcript=/dev/null
@@ -82,7 +82,7 @@ declarations() {
     "$1" --color never --exact "${ignored[@]}" | sed -nE 's/ ignored$/&, no reason/; s/^test ([^ ]+) .*\.\.\. ignored, /\1 /p'
 }
 
-# Writes all tests to $scratch/catalog.
+# Writes all tests to $scratch/catalog, and the names that FILTER matches to $scratch/matches.
 write_catalog() {
     local binary program
     tool nextest
@@ -91,12 +91,14 @@ write_catalog() {
         while read -r binary program; do declarations "$program" | sed "s|^|$binary |"; done |
         awk -f tests/catalog.awk > "$scratch/catalog"
     verify_needs "$scratch/catalog"
+    cut -f 2 "$scratch/catalog" | grep -P -- "${FILTER:-.}" > "$scratch/matches" || die "FILTER=${FILTER:-} selects no test"
 }
 
 # usage: select_tests CONDITION [SELECTION]   Prints the tests that meet a condition of awk and match FILTER.
 select_tests() {
-    awk -F '\t' '{binary = $1; name = $2; tier = $3; scheduling = $4; needs = $5}
-        name ~ ENVIRON["FILTER"] && ('"$1"')' "${2:-$scratch/catalog}"
+    awk -F '\t' 'FILENAME == ARGV[1] {matches[$0]; next}
+        {binary = $1; name = $2; tier = $3; scheduling = $4; needs = $5}
+        (ENVIRON["FILTER"] == "" || name in matches) && ('"$1"')' "$scratch/matches" "${2:-$scratch/catalog}"
 }
 
 # usage: skip_impossible SELECTION   Removes the tests whose needs this machine cannot meet, and notes why for the summary.

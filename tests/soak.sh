@@ -70,7 +70,7 @@ status() {
 choose() {
     results | awk -v shard="${SHARD:-}" 'shard == "" || $1 == shard' > "$scratch/candidates"
     if [ -n "${FILTER:-}" ]; then
-        awk '$2 != "checks" && $3 ~ ENVIRON["FILTER"]' "$scratch/candidates" > "$scratch/todo"
+        awk 'FILENAME == ARGV[1] {matches[$0]; next} $3 in matches' "$scratch/matches" "$scratch/candidates" > "$scratch/todo"
         [ -s "$scratch/todo" ] || die "FILTER=$FILTER selects no test of ${SHARD:-the $title}"
     else
         awk '$4 == "failed" || $4 == "pending"' "$scratch/candidates" > "$scratch/todo"
@@ -119,6 +119,7 @@ run() {
     for shard in "${shards[@]}"; do run_shard "$shard"; done
     status || true
     summarize "$title" "$(wc -l < "$scratch/catalog")"
+    [ "${CORE:-}" != 1 ] || [ ! -s "$scratch/obstacles" ] || die "A release needs all of the core soak: run it on a machine that has what is missing."
 }
 
 [ -z "${SHARD:-}" ] || printf '%s\n' "${shards[@]}" | grep -Fx -- "$SHARD" > /dev/null || die "SHARD=$SHARD: the shards are ${shards[*]}"

@@ -23,7 +23,7 @@ cargo_test() { cargo test --locked --workspace --tests --no-fail-fast --quiet --
 plain_tests() {
     local started=$SECONDS code=0 passed failed names=()
     if [ -n "${FILTER:-}" ]; then
-        mapfile -t names < <(cargo_test --list | sed -n 's/: test$//p' | grep -E -- "$FILTER")
+        mapfile -t names < <(cargo_test --list | sed -n 's/: test$//p' | grep -P -- "$FILTER")
         [ "${#names[@]}" != 0 ] || return 0
     fi
     printf '\n== cargo test\n'

@@ -127,7 +127,9 @@ pub fn build_go_program(layout: &Layout, name: &str) -> Result<PathBuf> {
         fs::create_dir_all(&dir).at(&dir)?;
         let temp = dir.join(format!(".{name}"));
         let mut command = Command::new("go");
-        command.args(["build", "-trimpath", "-ldflags", "-s -w", "-o"]).arg(&temp).arg(".");
+        // With the flags of `build.sh`, so that the standard library is compiled once.
+        command.args(["build", "-buildvcs=false", "-trimpath", "-gcflags=all=-dwarf=false"]);
+        command.args(["-ldflags", "-s -w", "-o"]).arg(&temp).arg(".");
         command.current_dir(&source).env("CGO_ENABLED", "0");
         run_long(command, &format!("go build of tests/bed/go/{name}"))?;
         fs::rename(&temp, dir.join(name)).at(&dir)?;

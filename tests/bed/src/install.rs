@@ -194,12 +194,23 @@ impl Bed {
     /// `archive` is the path that the nodes see.
     pub(crate) fn import(&self, archive: &Path) -> Result<()> {
         let import = ["ctr", "-n", "k8s.io", "images", "import", &archive.to_string_lossy()];
-        switched_on(self.options()).iter().try_for_each(|node| node::exec(node, &import).map(drop))
+        self.exec_on_running_nodes(&import)
     }
 
     fn load_images(&self) -> Result<()> {
-        switched_on(self.options()).iter().try_for_each(|node| {
-            node::exec(node, &["/usr/local/bin/bed", "node-load-operator"]).map(drop)
+        self.exec_on_running_nodes(&["/usr/local/bin/bed", "node-load-operator"])
+    }
+
+    /// Runs the command on all of them at once.
+    fn exec_on_running_nodes(&self, command: &[&str]) -> Result<()> {
+        std::thread::scope(|scope| {
+            let threads: Vec<_> = switched_on(self.options())
+                .into_iter()
+                .map(|node| scope.spawn(move || node::exec(&node, command).map(drop)))
+                .collect();
+            threads.into_iter().try_for_each(|thread| {
+                thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            })
         })
     }
 }

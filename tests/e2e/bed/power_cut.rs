@@ -82,7 +82,7 @@ fn all_nodes_lose_power_and_the_api_comes_back() {
 }
 
 #[test]
-#[ignore = "needs a test bed; soak; no lane"]
+#[ignore = "needs a test bed and a loop device; soak; no lane"]
 fn loop_disks_drop_what_was_not_synced() {
     let layout = Layout::find(None).unwrap();
     down(&layout).unwrap();
