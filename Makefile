@@ -6,6 +6,10 @@
 #   KUBERNETES_VERSION=1.30|1.33|1.34|1.37         FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
+# With it, cd prints into the output of the scripts.
+unexport CDPATH
+# The targets share one build directory and one bed, and each uses all cores.
+.NOTPARALLEL:
 
 BED_NODES ?= 3
 BOOT_NODE ?= cp1

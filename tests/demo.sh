@@ -10,6 +10,8 @@ log=target/demo.log
 package=$PWD/target/demo
 image=etcd-operator.test/etcd-operator:demo
 has_bed=''
+# shellcheck source=tests/environment.sh
+. tests/environment.sh
 # shellcheck source=tests/steps.sh
 . tests/steps.sh
 
@@ -60,8 +62,7 @@ build() {
     tests/toolchain.sh
     # Beside cargo, which cannot keep all cores busy from start to end.
     install_tools &
-    # Flags in the environment would replace those of .cargo/config.toml, which make the binary static.
-    env -u RUSTFLAGS cargo build --locked --workspace --bin etcd-operator --bin bed --bin workload
+    cargo build --locked --workspace --bin etcd-operator --bin bed --bin workload
     wait $!
 }
 
@@ -204,5 +205,5 @@ echo "The details are in $log."
 step "Building the operator, and installing etcd and Kubernetes (the first time: 5 to 20 min on 2 cores)" build
 step "Packaging" make_package
 has_bed=1
-export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH:/usr/sbin:/sbin
+export KUBECONFIG=$PWD/target/bed/admin.kubeconfig PATH=$package:$PWD/target/bed/bin:$PATH
 if [ "${1:-}" = kubeadm ]; then adopt_and_release; else journey; fi

@@ -4,9 +4,11 @@
 #        machine.sh scenarios    also has the memory and the free disk that the demo and the scenarios need
 #        machine.sh ABILITY...   rust: builds the operator            root: mounts file systems and creates namespaces
 #                                go: builds etcd and other tools      kind: creates a kind cluster
+#                                tmp: runs programs from TMPDIR
 set -uo pipefail
-cd "$(dirname "$0")/.." || exit
-PATH=$PATH:/usr/sbin:/sbin
+CDPATH='' cd "$(dirname "$0")/.." || exit
+# shellcheck source=tests/environment.sh
+. tests/environment.sh
 
 has() { command -v "$1" > /dev/null; }
 can_link() { cc -static -x c -o /dev/null - <<< 'int main(void) { return 0; }' 2> /dev/null; }
@@ -22,6 +24,16 @@ check_rust() {
     can_link || { tests/packages.sh gcc libc6-dev > /dev/null && can_link; } ||
         echo "A C compiler or the static C library is missing: install gcc and libc6-dev (Debian, Ubuntu), or gcc and glibc-static (Fedora)"
     { mkdir -p target && [ -w target ]; } 2> /dev/null || echo "$PWD/target cannot be written: change its owner, or work in a copy of the source"
+}
+
+can_run_from_temporary_directory() (
+    probe=$(mktemp) || exit
+    trap 'rm "$probe"' EXIT
+    chmod +x "$probe" && "$probe"
+) 2> /dev/null
+
+check_tmp() {
+    can_run_from_temporary_directory || echo "The tests cannot write and run programs in ${TMPDIR:-/tmp}: set TMPDIR to a directory without noexec"
 }
 
 check_go() {
@@ -97,7 +109,7 @@ check_kind() {
 
 [ "$(uname -s)" = Linux ] || { echo "This needs Linux, because the nodes run the binary that it builds."; exit 1; }
 case ${1:-} in
-    rust | go | root | kind) require "${@/#/check_}" ;;
+    rust | go | tmp | root | kind) require "${@/#/check_}" ;;
     bed | scenarios)
         # In stages, so that nothing is installed on a machine that could not run the bed anyway.
         require check_root
@@ -106,5 +118,5 @@ case ${1:-} in
         require check_packages
         require check_network
         ;;
-    *) echo "usage: machine.sh bed|scenarios, or machine.sh rust|go|root|kind..." >&2; exit 2 ;;
+    *) echo "usage: machine.sh bed|scenarios, or machine.sh rust|go|tmp|root|kind..." >&2; exit 2 ;;
 esac

@@ -4,9 +4,10 @@
 #   SOAK_LANES=N    beds that run side by side (default: one for each core, if each has 5 GiB of memory)
 # A selection is a file with lines of the catalog, whose format is in catalog.awk.
 export BED=${BED:?run this through make}
-# Flags in the environment would replace those of .cargo/config.toml, which make the binary static. A failed test is never retried.
-unset RUSTFLAGS NEXTEST_RETRIES
-PATH=$PATH:/usr/sbin:/sbin
+# A failed test is never retried, and the counts are read from the default output.
+unset "${!NEXTEST_@}" RUST_TEST_NOCAPTURE
+# shellcheck source=tests/environment.sh
+. tests/environment.sh
 # shellcheck source=tests/needs.sh
 . tests/needs.sh
 
@@ -16,6 +17,7 @@ longest_shard_minutes=45
 lanes=${SOAK_LANES:-$(awk -v most="$(nproc)" '/^MemTotal/ {n = int($2 / 5 / 2^20); print (n < 1 ? 1 : n < most ? n : most)}' /proc/meminfo)}
 [[ $lanes =~ ^[1-9][0-9]?$ ]] || die "SOAK_LANES=$lanes: give a number of beds from 1 to 99"
 
+tests/machine.sh tmp >&2
 scratch=$(mktemp -d)
 touch "$scratch"/{counts,matches,obstacles}
 has_beds=''

@@ -9,7 +9,9 @@
 #        tools.sh etcd-of-kubeadm        the etcd that the default version of kubeadm runs
 #        tools.sh release [RELEASE]      the binary, deploy/ and crds/ of a release, by version or commit (default: 0.1.0)
 set -euo pipefail
-cd "$(dirname "$0")/.."
+CDPATH='' cd "$(dirname "$0")/.."
+# shellcheck source=tests/environment.sh
+. tests/environment.sh
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
 # Go's compiler spends less time collecting garbage, for more memory.
 export GOGC=400 GOMEMLIMIT=2GiB
@@ -35,7 +37,7 @@ once() {
 
 from_conda() { micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@"; }
 # With the flags of bed/go/build.sh, so that the packages that they share are compiled once.
-from_go() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C "${2:-.}" -buildvcs=false -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' "$1"; }
+from_go() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C "${2:-.}" -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' "$1"; }
 # Outside of the checkout, whose cargo settings are for the operator, but with its toolchain. Optimizing would take longer than the tools run.
 from_cargo() (
     RUSTUP_TOOLCHAIN=${RUSTUP_TOOLCHAIN:-$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)}

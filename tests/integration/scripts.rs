@@ -82,6 +82,25 @@ fn cargo_forgets_only_the_workspaces_crates_and_only_after_another_checkout() {
     assert_eq!(output.unwrap(), "etcd-operator-new\ntokio\n");
 }
 
+#[test]
+fn the_users_settings_reach_no_test_and_the_proxy_stays_for_downloads() {
+    let output = run("export ETCD_NAME=mine ETCDCTL_ENDPOINTS=mine AWS_PROFILE=mine GOFLAGS=mine
+        export KUBECONFIG=mine CDPATH=mine ETCD_BIN=kept HTTPS_PROXY=kept NO_PROXY=kept
+        umask 077
+        . tests/runner.sh
+        export -p
+        umask")
+    .unwrap();
+    assert!(!output.contains(r#""mine""#), "{output}");
+    assert_has(&output, &[r#"ETCD_BIN="kept""#, r#"HTTPS_PROXY="kept""#, "kept,localhost", "0022"]);
+}
+
+#[test]
+fn an_unusable_temporary_directory_is_refused_before_the_build() {
+    let output = run("TMPDIR=$PWD/absent tests/suites.sh test").unwrap_err();
+    assert!(output.ends_with("set TMPDIR to a directory without noexec\n"), "{output}");
+}
+
 /// Selects the tests of `make test` from these lines, prints their names, and counts one as passed.
 fn select_and_summarize(declarations: &str) -> String {
     format!(

@@ -1,6 +1,8 @@
 # shellcheck shell=bash
 # Checks the prerequisites and builds the operator for kind, with only Docker and Rust. demo.sh and image.sh source this.
 #   PREBUILT=DIR   takes etcd-operator and workload from there instead of building them
+# shellcheck source=tests/environment.sh
+. tests/environment.sh
 built=${PREBUILT:-${CARGO_TARGET_DIR:?run this through make}/$(uname -m)-unknown-linux-gnu/debug}
 
 die() { echo "$*" >&2; exit 1; }
@@ -15,8 +17,7 @@ build_operator() {
     local directory=$2
     if [ -z "${PREBUILT:-}" ]; then
         tests/claim-target.sh
-        # Flags in the environment would replace those of .cargo/config.toml, which make the binary static.
-        env -u RUSTFLAGS cargo build --locked --workspace --bin etcd-operator --bin workload
+        cargo build --locked --workspace --bin etcd-operator --bin workload
     fi
     install -D -m 755 "$built/etcd-operator" "$directory/etcd-operator"
     ln -sf etcd-operator "$directory/kubectl-etcd"

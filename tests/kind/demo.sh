@@ -23,8 +23,6 @@ export KUBECONFIG=$PWD/$work/kubeconfig
 export KUBECACHEDIR=$PWD/$work/cache
 export KIND_EXPERIMENTAL_PROVIDER=docker
 export PATH=$PWD/$work/bin:$PATH
-# The operator's commands would prefer these servers to the kubeconfig's.
-unset ETCD_OPERATOR_API_SERVERS
 
 check_kind_version() {
     [ -z "${NODE_IMAGE:-}" ] || return 0

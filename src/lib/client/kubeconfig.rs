@@ -1,5 +1,7 @@
 //! Finds and merges kubeconfig files as kubectl does.
 
+use std::net::IpAddr;
+
 use hyper_util::client::proxy::matcher::Matcher;
 use kube::Config;
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
@@ -16,18 +18,33 @@ pub(crate) fn read() -> Result<Kubeconfig, KubeconfigError> {
         .try_fold(Kubeconfig::default(), |merged, path| merged.merge(Kubeconfig::read_from(path)?))
 }
 
-/// Builds the configuration, and applies `NO_PROXY` as kubectl does. kube itself compares
+/// Builds the configuration, and chooses the proxy as kubectl does. kube itself compares
 /// `NO_PROXY` with the proxy's address, and so uses `HTTPS_PROXY` for every server.
 pub(crate) async fn config(
     kubeconfig: Kubeconfig,
     options: &KubeConfigOptions,
 ) -> Result<Config, KubeconfigError> {
-    let mut config = Config::from_custom_kubeconfig(kubeconfig, options).await?;
-    let is_from_environment = ["HTTPS_PROXY", "https_proxy"]
+    let context_name = options.context.as_ref().or(kubeconfig.current_context.as_ref());
+    let context = kubeconfig.contexts.iter().find(|named| Some(&named.name) == context_name);
+    let cluster_name =
+        options.cluster.as_ref().or_else(|| Some(&context?.context.as_ref()?.cluster));
+    let has_own_proxy = kubeconfig
+        .clusters
         .iter()
-        .any(|name| std::env::var(name).ok().and_then(|url| url.parse().ok()) == config.proxy_url);
-    if is_from_environment && Matcher::from_env().intercept(&config.cluster_url).is_none() {
+        .find(|named| Some(&named.name) == cluster_name)
+        .and_then(|named| named.cluster.as_ref()?.proxy_url.as_ref())
+        .is_some_and(|url| !url.is_empty());
+
+    let mut config = Config::from_custom_kubeconfig(kubeconfig, options).await?;
+    let is_exempt = config.cluster_url.host().is_some_and(is_loopback)
+        || Matcher::from_env().intercept(&config.cluster_url).is_none();
+    if is_exempt && !has_own_proxy {
         config.proxy_url = None;
     }
     Ok(config)
+}
+
+fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
 }

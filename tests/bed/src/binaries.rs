@@ -128,7 +128,7 @@ pub fn build_go_program(layout: &Layout, name: &str) -> Result<PathBuf> {
         let temp = dir.join(format!(".{name}"));
         let mut command = Command::new("go");
         // With the flags of `build.sh`, so that the standard library is compiled once.
-        command.args(["build", "-buildvcs=false", "-trimpath", "-gcflags=all=-dwarf=false"]);
+        command.args(["build", "-trimpath", "-gcflags=all=-dwarf=false"]);
         command.args(["-ldflags", "-s -w", "-o"]).arg(&temp).arg(".");
         command.current_dir(&source).env("CGO_ENABLED", "0");
         run_long(command, &format!("go build of tests/bed/go/{name}"))?;

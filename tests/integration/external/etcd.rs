@@ -44,7 +44,7 @@ impl<'a> Etcd<'a> {
     pub fn issue_certificates(&self) {
         self.shell
             .run(&format!(
-                "{ROOT}/tests/fixtures/kubespray/certificates.sh . cp1 {}",
+                "'{ROOT}'/tests/fixtures/kubespray/certificates.sh . cp1 {}",
                 self.member.name
             ))
             .ok();

@@ -156,7 +156,7 @@ fn install_chart(cluster: &Cluster, client_port: u16, metrics_port: u16) {
     });
     fs::write(cluster.shell.path("values.json"), values.to_string()).unwrap();
     let script = format!(
-        "helm install op {ROOT}/deploy/chart -n {NAMESPACE} --create-namespace -f values.json
+        "helm install op '{ROOT}'/deploy/chart -n {NAMESPACE} --create-namespace -f values.json
          kubectl wait --for=condition=Established {} crd --all",
         timeout_flag("timeout")
     );

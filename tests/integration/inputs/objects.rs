@@ -30,7 +30,7 @@ fn with_crds() -> Cluster {
     let cluster = Cluster::empty();
     cluster
         .run(&format!(
-            "kubectl apply -k {ROOT}/crds; kubectl wait --for=condition=Established \
+            "kubectl apply -k '{ROOT}'/crds; kubectl wait --for=condition=Established \
              --timeout=5m crd --all"
         ))
         .ok();

@@ -25,7 +25,7 @@ fn command(shell: &Shell, flags: &str) -> Objects {
 
 fn template(shell: &Shell, flags: &str) -> Run {
     shell.run(&format!(
-        "helm template op {ROOT}/deploy/chart --set 'apiServers={{{SERVER}}}' {flags}"
+        "helm template op '{ROOT}'/deploy/chart --set 'apiServers={{{SERVER}}}' {flags}"
     ))
 }
 
@@ -83,7 +83,7 @@ fn command_chart_and_kustomization_are_equal_with_the_defaults() {
     assert_same(&command, &chart(&shell, "-n kube-system --set image.repository=etcd-operator"));
     assert_same(
         &without_settings(command),
-        &kustomization(&shell, &format!("kubectl kustomize {ROOT}/deploy")),
+        &kustomization(&shell, &format!("kubectl kustomize '{ROOT}'/deploy")),
     );
 }
 
@@ -129,7 +129,7 @@ fn command_chart_and_kustomization_are_equal_with_changed_values() {
     assert_same(&command, &chart(&shell, "-n etcd-system -f values.json"));
 
     let edited = format!(
-        r"mkdir deploy; cp {ROOT}/deploy/*.yaml deploy; cp -r {ROOT}/crds .; cd deploy
+        r"mkdir deploy; cp '{ROOT}'/deploy/*.yaml deploy; cp -r '{ROOT}'/crds .; cd deploy
         sed -i -e 's/kube-system/etcd-system/; s/kube-etcd/etcd-canary/g' \
             -e 's/\betcd-ca\b/kube-etcd-ca/; s/etcd-backup]/etcd-backup, s3]/' *.yaml
         sed -i -e 's|/var/lib/etcd-|/mnt/|; s|/var/lib/etcd|/mnt/etcd|' \
@@ -239,7 +239,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
             "helm upgrade --install op chart -n kube-system --set image.repository=operator {flags}"
         ))
     };
-    cluster.run(&format!("cp -rL {ROOT}/deploy/chart .")).ok();
+    cluster.run(&format!("cp -rL '{ROOT}'/deploy/chart .")).ok();
     helm("").fails(1, &["Secret kube-system/etcd-ca does not exist", "kubeadm.enabled=true"]);
     let discovered = objects(
         &cluster
@@ -297,7 +297,7 @@ fn a_release_that_adopts_keeps_its_values_and_takes_no_flags_of_adopt() {
     let cluster = Cluster::up();
     let helm = |values: &str| {
         cluster.run(&format!(
-            "helm upgrade --install op {ROOT}/deploy/chart -n kube-system \
+            "helm upgrade --install op '{ROOT}'/deploy/chart -n kube-system \
              --set image.repository=operator,{values}"
         ))
     };
@@ -328,7 +328,7 @@ fn chart_and_kustomization_are_equal_for_an_adoption() {
     let agent = chart["DaemonSet etcd-operator-agent"].to_string();
     assert!(agent.contains("/etc/kubernetes/pki/etcd") && agent.contains("NODE_IP"), "{agent}");
     let line = format!(
-        "cp -r {ROOT}/deploy {ROOT}/crds .; echo 'components: [kubeadm]' >> deploy/kustomization.yaml; \
+        "cp -r '{ROOT}'/deploy '{ROOT}'/crds .; echo 'components: [kubeadm]' >> deploy/kustomization.yaml; \
          kubectl kustomize deploy"
     );
     assert_same(&without_settings(chart), &kustomization(&shell, &line));

@@ -11,7 +11,7 @@ fn the_release_files_agree_with_each_other() {
     let dist = |variables: &str| {
         shell.run(&format!(
             "DIST_BINARY=$(command -v etcd-operator) IMAGE={IMAGE} DIST_DIR=dist {variables} \
-             {ROOT}/deploy/dist.sh"
+             '{ROOT}'/deploy/dist.sh"
         ))
     };
     dist("IMAGE=etcd-operator").fails(1, &["expected HOST/NAME:TAG"]);
@@ -37,7 +37,7 @@ fn the_release_files_agree_with_each_other() {
     );
     assert_eq!(sha256(&shell, "etcd-operator"), binary);
     // The program's messages name pages of the manual, so the archive has all of them.
-    shell.run(&format!("diff -r docs {ROOT}/docs")).ok();
+    shell.run(&format!("diff -r docs '{ROOT}'/docs")).ok();
 
     let platform =
         &objects(&shell.run("cat dist/etcd.yaml").ok())["Plugin etcd"]["spec"]["platforms"][0];
@@ -67,7 +67,7 @@ fn two_architectures_are_one_image_and_one_plugin() {
     std::fs::write(shell.path("other"), other).unwrap();
     let dist = |binaries: &str| {
         shell.run(&format!(
-            "DIST_BINARY={binaries} IMAGE={IMAGE} DIST_DIR=dist {ROOT}/deploy/dist.sh"
+            "DIST_BINARY={binaries} IMAGE={IMAGE} DIST_DIR=dist '{ROOT}'/deploy/dist.sh"
         ))
     };
     dist("other:other").fails(1, &["is a second binary for"]);
@@ -157,7 +157,7 @@ fn an_incomplete_release_is_refused_before_anything_is_pushed() {
         shell.run(&format!(
             "DIST_BINARY=$(command -v etcd-operator) DIST_DIR=dist PATH=$PWD/bin:$PATH GH_TOKEN=t \
              TAG={tag} REPOSITORY=o/n REGISTRY=registry.example {variables} \
-             {ROOT}/deploy/publish.sh {verb}"
+             '{ROOT}'/deploy/publish.sh {verb}"
         ))
     };
     shell

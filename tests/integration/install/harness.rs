@@ -56,7 +56,7 @@ impl Shell {
     pub fn run(&self, line: &str) -> Run {
         let operator = Path::new(crate::operator_path()).parent().unwrap().display();
         let kubernetes = std::env::var("KUBE_BIN").map(|dir| dir + ":").unwrap_or_default();
-        let helm = format!("helm() {{ \"$({ROOT}/tests/tools.sh helm)/helm\" \"$@\"; }}");
+        let helm = format!("helm() {{ \"$('{ROOT}'/tests/tools.sh helm)/helm\" \"$@\"; }}");
         let output = Command::new("bash")
             .args(["-euo", "pipefail", "-c", &format!("{helm}; {line}")])
             .current_dir(self.0.path())

@@ -228,7 +228,7 @@ fn the_settings_suffice_to_restore_the_agents_mounts(cluster: &Cluster, ns: &str
 /// Applies the kustomization of the release, with edits that a user might have made.
 fn apply_edited_release(cluster: &Cluster) {
     let released = format!(
-        r#"git -C {ROOT} archive 90f1caf deploy crds | tar -x
+        r#"git -C '{ROOT}' archive 90f1caf deploy crds | tar -x
         sed -i -e 's|/var/lib/etcd$|/mnt/etcd|; s|/var/lib/etcd-boot|/mnt/boot|' \
             -e 's|/var/lib/etcd-operator|/mnt/operator|' \
             -e 's|args: .agent.|args: [agent, --operator-root, /mnt/operator]|' \

@@ -1,0 +1,30 @@
+# shellcheck shell=bash
+# Keeps the user's settings for other work away from the builds, the demos and the tests. Those for downloads stay.
+
+# These would configure the tests' own servers and clients, or point them at the user's.
+unset "${!ETCDCTL_@}" "${!ETCDUTL_@}" "${!HELM_@}" "${!KUBECTL_@}" "${!KUBERNETES_SERVICE_@}" "${!AWS_@}" "${!AZURE_@}" "${!GOOGLE_@}" "${!VGW_@}"
+for variable in "${!ETCD_@}"; do [ "$variable" = ETCD_BIN ] || unset "$variable"; done
+unset KUBECONFIG KUBERNETES_MASTER
+export KUBERC=off
+
+# These would change output that scripts and tests read.
+unset CDPATH TAR_OPTIONS GZIP POSIXLY_CORRECT CLICOLOR_FORCE COLUMNS LANGUAGE
+export LC_ALL=C.UTF-8
+
+# Flags would replace those of .cargo/config.toml, which make the binary static.
+unset RUSTFLAGS CARGO_ENCODED_RUSTFLAGS CARGO_BUILD_TARGET
+
+# They are set, and not unset, because `go env -w` may have stored other values.
+GOARCH=$(go env GOHOSTARCH 2> /dev/null || true)
+export GOARCH GOOS=linux GOWORK=off GO111MODULE=on GOFLAGS=-buildvcs=false
+
+# Loopback, and the networks and names of the test bed.
+direct=localhost,127.0.0.1,127.0.0.0/8,::1,10.83.0.0/16,fd00:83::/64,.test
+no_proxy=${no_proxy:-${NO_PROXY:-}}
+[[ $no_proxy = '*' || $no_proxy = *"$direct" ]] || no_proxy=${no_proxy:+$no_proxy,}$direct
+export no_proxy NO_PROXY=$no_proxy
+
+# Some tests run a program as another user, and some hold thousands of connections.
+umask 022
+ulimit -Sn hard
+[[ :$PATH: = *:/usr/sbin:* ]] || PATH=$PATH:/usr/sbin:/sbin
