@@ -10,7 +10,7 @@ use crate::wait::timeout_flag;
 
 /// The flag with the private key of [`RECIPIENT`].
 pub const IDENTITY: &str =
-    concat!("--identity ", env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/test-key.txt");
+    concat!("--identity '", env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-3/test-key.txt'");
 pub const RECIPIENT: &str = "age1m73s6jam29hxs4pduaywjsery0p92fpvs9snnw04r7a63rfd05cqmg8feh";
 
 pub struct Etcd<'a> {

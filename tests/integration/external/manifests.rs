@@ -125,7 +125,7 @@ pub fn by_default_nothing_is_allowed(installation: &Installation) {
     let files =
         ["clusters", "members", "restores"].map(|kind| format!("{ROOT}/crds/etcd{kind}.yaml"));
     let established = format!("--for=condition=Established {}", timeout_flag("timeout"));
-    cluster.run(&format!("kubectl create -f {}", files.join(","))).ok();
+    cluster.run(&format!("kubectl create -f '{}'", files.join(","))).ok();
     cluster.run(&format!("kubectl wait {established} crd --all")).ok();
     let mut command = operator(cluster, "default", "api/admin.kubeconfig");
     command.args(["controller", "--metrics-address=off"]);

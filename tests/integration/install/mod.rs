@@ -10,6 +10,7 @@ pub mod harness;
 mod image;
 mod lossy_proxy;
 mod lost_responses;
+mod proxy;
 mod refused_writes;
 mod restore;
 mod uninstall;

@@ -62,13 +62,14 @@ impl Cluster {
         (watched, failures)
     }
 
-    /// Replaces a last status that was read during an election, in which a healthy member has no
-    /// leader. A member that is cut off from the quorum keeps its status.
+    /// Replaces a last status from before the end of an election, which names the former leader or
+    /// none. A member that is cut off from the quorum keeps its status.
     pub(super) async fn wait_for_leader(&self, member: &mut Watched) {
-        if member.last.status.leader.is_none()
-            && let Ok(client) = self.client(&member.url).await
+        let last = &member.last.status;
+        if let Ok(client) = self.client(&member.url).await
             && let Ok(status) = client.status_with_leader(self.access.timeout).await
             && status.member_id == member.id()
+            && (last.leader.is_none() || status.raft_term > last.raft_term)
         {
             member.last.status = status;
         }
