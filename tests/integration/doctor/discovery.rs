@@ -2,7 +2,7 @@
 
 use serde_json::{Map, json};
 
-use super::harness::{Cluster, Machine as _, WITH_SYNCS, doctor, operator, text};
+use super::harness::{Cluster, JSON_LOG, Machine as _, WITH_SYNCS, doctor, operator, text};
 use crate::keeper::common::{Bed, other_etcd};
 
 #[test]
@@ -102,7 +102,7 @@ fn a_certificate_for_servers_only_and_automatic_tls_are_no_findings() {
 #[test]
 #[ignore = "needs etcd and Debian's etcd; soak"]
 fn the_etcd_of_debian_has_known_bugs() {
-    let mut cluster = Cluster::new(1, "http", &[]);
+    let mut cluster = Cluster::new(1, "http", JSON_LOG);
     cluster.members[0].program = other_etcd("etcd-debian");
     cluster.start_all();
     cluster.members[0].doctor(&[]).has(&[]).says(&["KnownBug", "3.5.23"]);

@@ -13,6 +13,8 @@ use crate::keeper::common::{kill, wait_for};
 
 /// The flag for a member whose syncs are measured or delayed.
 pub const WITH_SYNCS: &str = "--unsafe-no-fsync=false";
+/// Debian 12 has etcd 3.4, which needs these flags for the output that the fixture reads.
+pub const JSON_LOG: &[&str] = &["--logger=zap", "--log-outputs=stderr"];
 
 /// The machine of a member.
 pub trait Machine {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use etcd_operator_test_etcd::{Timeouts, elect};
 
-use super::harness::{Cluster, Machine as _, Network};
+use super::harness::{Cluster, JSON_LOG, Machine as _, Network};
 use crate::keeper::common::{other_etcd, port, wait_for};
 
 /// A new member does not serve before it has a quorum. Its peer port is open once it stores the list.
@@ -140,7 +140,7 @@ fn a_second_voter_at_a_wrong_address_is_undone() {
 #[test]
 #[ignore = "needs etcd and Debian's etcd; soak"]
 fn the_etcd_of_debian_lists_its_members_without_a_quorum() {
-    let mut cluster = Cluster::new(3, "http", &[]).with_timeouts(Timeouts::Real);
+    let mut cluster = Cluster::new(3, "http", JSON_LOG).with_timeouts(Timeouts::Real);
     cluster.members.iter_mut().for_each(|it| it.program = other_etcd("etcd-debian"));
     cluster.start_all();
     cluster.members[0].doctor(&[]).has(&[]);
