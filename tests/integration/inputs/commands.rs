@@ -193,11 +193,11 @@ fn snapshots_are_saved_from_the_endpoints_that_etcdctl_takes() {
         format!("unix://{}", absolute.display()),
     ]
     .map(|it| {
-        format!("etcdctl snapshot save theirs --endpoints={it}; etcd-operator snapshot save . --endpoints={it}")
+        format!("etcdctl snapshot save theirs --endpoints={it}; etcd-operator snapshot save ours --endpoints={it}")
     });
-    run(&format!("PATH=$ETCD_BIN:$PATH; {}", saves.join("\n"))).ok();
+    run(&format!("PATH=$ETCD_BIN:$PATH; mkdir ours; {}", saves.join("\n"))).ok();
     let stopped = format!("https://127.0.0.1:{}", crate::ports::reserve(1));
-    let refused = run(&format!("etcd-operator snapshot save . --endpoint {stopped} {tls}"));
+    let refused = run(&format!("etcd-operator snapshot save ours --endpoint {stopped} {tls}"));
     for once in [stopped.as_str(), "Connection refused"] {
         assert_eq!(refused.stderr.matches(once).count(), 1, "{refused:?}");
     }
@@ -248,7 +248,7 @@ fn names_are_resolved_without_loading_the_machines_nss_modules() {
         cluster
             .run(&format!(
                 "port=$(kubectl config view -o jsonpath='{{.clusters[0].cluster.server}}' | cut -d: -f3)
-                 kubectl config set-cluster loopback --server=https://{name}:$port --tls-server-name=localhost"
+                 kubectl config set-cluster loopback --server=https://{name}:$port --tls-server-name=127.0.0.1"
             ))
             .ok();
         on_that_machine("etcd-operator ctl status").fails(1, &["the operator is not installed"]);

@@ -161,7 +161,8 @@ fn a_full_database_accepts_writes_after_a_restore() {
     node.wait_ready();
     let value = "x".repeat(100_000);
     let put = |key: &str| bed.try_etcdctl(&node.client(), &["put", key, &value]);
-    // This takes about 150 runs of etcdctl.
+    // The quota holds about 150 such values.
+    bed.put_all(&node.client(), std::iter::repeat_n("filler".to_owned(), 120), &value);
     let is_full = || put("filler").err().filter(|why| why.contains("database space exceeded"));
     wait_for("the quota", || node.log(), is_full);
     let snapshot = node.paths.snapshot_to_recover("full");
