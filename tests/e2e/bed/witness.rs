@@ -7,7 +7,7 @@ use crate::support::Fixture;
 const BLUNT_GAP_MS: f64 = 1000.0;
 
 #[test]
-#[ignore = "needs a test bed; core soak; one core"]
+#[ignore = "needs a test bed; soak; one core"]
 fn the_witness_sees_a_pivot_that_does_not_wait_for_clients() {
     let fixture = Fixture::direct(3);
     // A minute of refused connections puts the API server's channels to the seats into a long

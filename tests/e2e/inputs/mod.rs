@@ -8,7 +8,7 @@ use crate::support::Fixture;
 
 /// These share a bed, because each leaves the cluster healthy and changes other settings.
 #[test]
-#[ignore = "needs a test bed and Prometheus; core soak; one core"]
+#[ignore = "needs a test bed and Prometheus; soak; one core"]
 fn pod_settings_metrics_and_a_store_work_on_one_cluster() {
     let fixture = Fixture::pivoted(3);
     pods::ordinary_input_takes_no_member_down(&fixture);

@@ -61,7 +61,7 @@ fn hold(role: Role, when: When, call: &str) -> Entry {
 }
 
 #[test]
-#[ignore = "needs a test bed; core soak; one core"]
+#[ignore = "needs a test bed; soak; one core"]
 fn all_nodes_lose_power_with_two_voters_and_before_boot_etcd_is_removed() {
     // The simulation cuts the power at every call. At these two, a cold start has most to decide.
     let points = [
