@@ -4,7 +4,7 @@
 #   BED_RELAY=off the API servers list the members instead of their relays
 #   BED_FAMILY=ipv4|ipv6|ipv4-ipv6|ipv6-ipv4       the IP families of the bed, the primary one first
 #   KUBERNETES_VERSION=1.30|1.33|1.34|1.37         FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
-SHELL := /bin/bash
+SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 # With it, cd prints into the output of the scripts.
 unexport CDPATH

@@ -8,7 +8,7 @@ unset KUBECONFIG KUBERNETES_MASTER
 export KUBERC=off
 
 # These would change output that scripts and tests read.
-unset CDPATH TAR_OPTIONS GZIP POSIXLY_CORRECT CLICOLOR_FORCE COLUMNS LANGUAGE
+unset CDPATH TAR_OPTIONS GZIP POSIXLY_CORRECT CLICOLOR_FORCE COLUMNS LANGUAGE RUST_LOG
 export LC_ALL=C.UTF-8
 
 # Flags would replace those of .cargo/config.toml, which make the binary static.

@@ -9,7 +9,7 @@ trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 # ring and zstd are in C, and zig has the headers of macOS. It has other names for the target than the build scripts pass.
 cat > "$work/cc" << END
-#!/bin/bash
+#!/usr/bin/env bash
 flags=()
 for flag; do [[ \$flag =~ ^(--target=|-arch$|arm64$|-gfull$) ]] || flags+=("\$flag"); done
 exec "$zig" cc -target aarch64-macos "\${flags[@]}"

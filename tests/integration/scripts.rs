@@ -85,7 +85,7 @@ fn cargo_forgets_only_the_workspaces_crates_and_only_after_another_checkout() {
 #[test]
 fn the_users_settings_reach_no_test_and_the_proxy_stays_for_downloads() {
     let output = run("export ETCD_NAME=mine ETCDCTL_ENDPOINTS=mine AWS_PROFILE=mine GOFLAGS=mine
-        export KUBECONFIG=mine CDPATH=mine ETCD_BIN=kept HTTPS_PROXY=kept NO_PROXY=kept
+        export KUBECONFIG=mine CDPATH=mine RUST_LOG=mine ETCD_BIN=kept HTTPS_PROXY=kept NO_PROXY=kept
         umask 077
         . tests/runner.sh
         export -p

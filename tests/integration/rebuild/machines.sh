@@ -1,4 +1,4 @@
-#!/bin/bash
+#!/usr/bin/env bash
 # Functions for the tests of `rebuild`. A machine is a directory, `old` or `new`, with an address on loopback.
 # There is no kubelet: `start_pod` runs the command of a manifest that kubeadm has written.
 
