@@ -1,7 +1,7 @@
 //! Lists the segments of a log and reads their records.
 
 use std::fs::File;
-use std::io::{self, BufReader, Read};
+use std::io::{self, BufReader, Read, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 
 use etcd_operator_types::{ClusterId, MemberId};
@@ -192,14 +192,14 @@ impl Segment {
     /// bytes after the unreadable frame, or valid records inside it, as when its length is wrong.
     pub(super) fn has_trailing_data(&mut self) -> Result<bool, WalError> {
         let io = |source| WalError::Io { path: self.path.clone(), source };
-        let mut after = Vec::new();
-        self.reader.read_to_end(&mut after).map_err(io)?;
-        if after.iter().any(|byte| *byte != 0) {
+        let read_until = self.reader.stream_position().map_err(io)?;
+        if !has_only_zeros(&mut self.reader).map_err(io)? {
             return Ok(true);
         }
-        let mut rest = std::fs::read(&self.path)
-            .map_err(io)?
-            .split_off(usize::try_from(self.offset).unwrap_or(usize::MAX));
+        self.reader.seek(SeekFrom::Start(self.offset)).map_err(io)?;
+        let mut rest = Vec::new();
+        let length = read_until.saturating_sub(self.offset);
+        (&mut self.reader).take(length).read_to_end(&mut rest).map_err(io)?;
         rest.truncate(rest.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1));
         // Frames start at multiples of eight in the file, and each record's CRC continues the
         // previous one.
@@ -215,4 +215,16 @@ impl Segment {
         };
         Ok((first..rest.len()).step_by(8).any(|at| follows(at) == Some(true)))
     }
+}
+
+/// Compares whole blocks, because a new segment ends in 64 MB of zeros.
+fn has_only_zeros(reader: &mut BufReader<File>) -> std::io::Result<bool> {
+    let zeros = vec![0; 1 << 16];
+    let mut block = zeros.clone();
+    while reader.read(&mut block)? > 0 {
+        if block != zeros {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
