@@ -78,7 +78,7 @@ pub(crate) enum NoResponse {
     Reconnecting { url: String },
 }
 
-/// The pauses between the attempts of a request that is never given up.
+/// The pauses between the attempts of a request. The caller decides when to give up.
 #[must_use]
 pub fn pauses() -> Pauses {
     Pauses::doubling(Duration::from_millis(250), MAX_PAUSE)

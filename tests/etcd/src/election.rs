@@ -16,7 +16,7 @@ use crate::wait::wait_for;
 const CAMPAIGN: Duration = Duration::from_secs(2);
 const MSG_TIMEOUT_NOW: i32 = 14;
 
-/// A running voter, whoever has started it.
+/// A running voter, which the fixture or a keeper has started.
 pub struct Voter {
     /// The URL at which its peers reach it.
     pub peer_url: String,
