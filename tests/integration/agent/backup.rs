@@ -135,7 +135,8 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
 #[ignore = "needs etcd and Kubernetes"]
 async fn a_copy_has_the_limits_of_its_request_and_outlives_its_recorder_until_it_expires() {
     let bed = Bed::up().await;
-    let (_agent, boot) = (bed.agent(), bed.boot());
+    let _agent = bed.agent();
+    let boot = bed.boot();
     bed.client(&boot).await.put("key", vec![b'x'], PATIENCE).await.unwrap();
     create_member_at(&bed, &boot).await;
     let copy = async |what: &str, is_it: fn(&Recording) -> bool| {

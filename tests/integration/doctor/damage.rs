@@ -5,7 +5,7 @@ use std::process::Command;
 
 use etcd_operator_etcd::db::{Db, DbError, Writer};
 
-use super::harness::{Cluster, Machine as _, Member, Report};
+use super::harness::{Cluster, Machine as _, Member, Report, WITH_SYNCS};
 
 /// Writes 300 keys, and returns them with their revisions.
 pub fn written(member: &Member) -> Vec<(Vec<u8>, i64)> {
@@ -51,7 +51,7 @@ fn follow(member: &mut Member, report: &Report, salvage_exit_code: u8) {
 #[test]
 #[ignore = "needs etcd"]
 fn an_etcd_that_serves_a_few_of_its_keys_is_stopped_and_salvaged() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
     let keys = written(member);
     lose_old_records(member);
@@ -70,7 +70,7 @@ fn an_etcd_that_serves_a_few_of_its_keys_is_stopped_and_salvaged() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_log_that_is_behind_the_database_is_damage() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
     let log = member.root.join("data/member/wal/0000000000000000-0000000000000000.wal");
     member.etcdctl(&["put", "early", "value"]);
@@ -92,7 +92,7 @@ fn a_log_that_is_behind_the_database_is_damage() {
 #[test]
 #[ignore = "needs etcd and root"]
 fn debians_unit_is_read_with_its_variables_and_its_user() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
     member.stop();
     let unit = "[Service]\nEnvironment=DAEMON_ARGS=\nEnvironment=ETCD_NAME=%H\n\
@@ -122,7 +122,7 @@ fn debians_unit_is_read_with_its_variables_and_its_user() {
 #[test]
 #[ignore = "needs etcd"]
 fn the_pod_and_the_configuration_file_of_rke2_are_found() {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
     member.stop();
     let config = "var/lib/rancher/rke2/server/db/etcd/config";
@@ -140,7 +140,7 @@ fn the_pod_and_the_configuration_file_of_rke2_are_found() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_database_that_was_deleted_under_a_running_etcd_is_saved_as_advised() {
-    let cluster = Cluster::start(1, &[]);
+    let cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &cluster.members[0];
     member.put_all((0..20).map(|n| format!("key/{n}")), 4);
     std::fs::remove_file(member.root.join("data/member/snap/db")).unwrap();
@@ -154,7 +154,7 @@ fn a_database_that_was_deleted_under_a_running_etcd_is_saved_as_advised() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_client_that_uses_up_the_connections_is_named() {
-    let mut cluster = Cluster::new(1, "http", &[]);
+    let mut cluster = Cluster::new(1, "http", &[WITH_SYNCS]);
     cluster.members[0].prefix = ["prlimit", "--nofile=200:200"].map(String::from).into();
     cluster.start_all();
     let (member, address) = (&cluster.members[0], cluster.members[0].url.replace("http://", ""));

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::keeper::common::{kill, wait_for};
 
-/// The flag for a member whose syncs are measured or delayed.
+/// The flag for a member whose syncs are measured or delayed, or whose files are the subject.
 pub const WITH_SYNCS: &str = "--unsafe-no-fsync=false";
 /// Debian 12 has etcd 3.4, which needs these flags for the output that the fixture reads.
 pub const JSON_LOG: &[&str] = &["--logger=zap", "--log-outputs=stderr"];

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use etcd_client::{Txn, TxnOp};
 
 use super::harness::{History, Writes};
-use crate::doctor::harness::{Cluster, Member};
+use crate::doctor::harness::{Cluster, Member, WITH_SYNCS};
 use crate::keeper::common::{etcd_bin, wait_for};
 
 const ROUND: Duration = Duration::from_secs(12);
@@ -86,7 +86,7 @@ fn median(mut all: Vec<f64>) -> f64 {
 fn the_cost_of_recording() {
     let (mut p99, mut rate, mut peak) = ([vec![], vec![]], [vec![], vec![]], 0);
     for round in 0..6 {
-        let (cluster, history) = (Cluster::start(3, &[]), History::on_disk());
+        let (cluster, history) = (Cluster::start(3, &[WITH_SYNCS]), History::on_disk());
         let leader = cluster.leader();
         let follower = cluster.members.iter().find(|it| it.name != leader.name).unwrap();
         let recorder = (round % 2 == 1).then(|| Recorder::start(follower, &history));
@@ -124,7 +124,10 @@ fn restore(what: &str, source: &Path) -> f64 {
 #[ignore = "needs etcd; on request"]
 fn a_restore_with_a_million_changes() {
     let megabytes = 1000 * std::env::var("GB").map_or(4, |it| it.parse::<usize>().unwrap());
-    let cluster = Cluster::start(1, &["--quota-backend-bytes=8589934592", "--snapshot-count=1000"]);
+    let cluster = Cluster::start(
+        1,
+        &[WITH_SYNCS, "--quota-backend-bytes=8589934592", "--snapshot-count=1000"],
+    );
     let (member, history, mut random) = (&cluster.members[0], History::on_disk(), Writes::new());
     member.call(async |etcd| {
         for number in 0..megabytes {

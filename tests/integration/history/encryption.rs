@@ -37,11 +37,13 @@ fn keygen(dir: &Path, name: &str, flags: &[&str]) -> (PathBuf, String) {
 #[test]
 #[ignore = "needs etcd, age and zstd"]
 fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
-    let (cluster, keys) = (Cluster::start(1, &[]), temp_dir());
+    let cluster = Cluster::start(1, &[]);
+    let keys = temp_dir();
     let (url, state) = (&cluster.members[0].url, Writes::new().make(&cluster.members[0], 100));
     let (wrong, classic) = keygen(keys.path(), "wrong", &[]);
     for flags in [&[][..], &["-pq"]] {
-        let (history, out) = (History::new(), temp_dir());
+        let history = History::new();
+        let out = temp_dir();
         let [(first, one), (second, other)] = ["a", "b"].map(|it| keygen(out.path(), it, flags));
         let (dir, plain) = (text(history.path()), out.path().join("plain.db"));
         let save = ["save", dir, "--endpoint", url, "-r", &one, "-r"];
@@ -81,7 +83,8 @@ fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     fn clock() -> Timestamp {
         now() + Duration::from_secs(60 * MINUTES.load(Relaxed))
     }
-    let (cluster, keys) = (Cluster::start(1, &[]), temp_dir());
+    let cluster = Cluster::start(1, &[]);
+    let keys = temp_dir();
     let (mut history, mut writes, member) = (History::new(), Writes::new(), &cluster.members[0]);
     let [(old_file, old), (new_file, new)] = ["old", "new"].map(|it| keygen(keys.path(), it, &[]));
     let read = |file| std::fs::read_to_string(file).unwrap().parse().unwrap();

@@ -8,7 +8,7 @@ use etcd_operator_etcd::damage;
 use etcd_operator_salvage::{Input, salvage};
 
 use super::harness::{History, Writes, assert_serves};
-use crate::doctor::harness::{Cluster, Machine as _, operator, text};
+use crate::doctor::harness::{Cluster, Machine as _, WITH_SYNCS, operator, text};
 use crate::keeper::common::etcd_bin;
 
 /// Two meta pages, an empty list of free pages, and an empty root.
@@ -33,7 +33,7 @@ fn empty_database(page_size: u32) -> Vec<u8> {
 fn pages_of_16_and_64_kib_are_checked_analyzed_recorded_and_salvaged() {
     for page_size in [16 << 10, 64 << 10] {
         let (mut cluster, history, mut writes) =
-            (Cluster::new(1, "http", &[]), History::new(), Writes::new());
+            (Cluster::new(1, "http", &[WITH_SYNCS]), History::new(), Writes::new());
         let data = cluster.members[0].root.join("data");
         let (db, out) = (data.join("member/snap/db"), data.with_file_name("salvaged.db"));
         fs::create_dir_all(db.parent().unwrap()).unwrap();

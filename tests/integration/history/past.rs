@@ -259,7 +259,8 @@ fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
     history.reaches(state.revision, &recording);
     drop(recording);
 
-    let (store, dir) = (history.store().with_keys(history.keys.clone()), temp_dir());
+    let store = history.store().with_keys(history.keys.clone());
+    let dir = temp_dir();
     let (out, space) =
         (dir.path().join("out.db"), DiskReserve { dir: dir.path().into(), percent: 0, bytes: 0 });
     let chain = history.catalog().chains(Moment::Latest, &TimeZone::UTC).unwrap().remove(0);
@@ -273,7 +274,8 @@ fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
-    let (history, dir) = (History::new(), temp_dir());
+    let history = History::new();
+    let dir = temp_dir();
     let [own, other] = ["own", "other"].map(|name| {
         let (cluster, file) = (Cluster::start(1, &[]), dir.path().join(name));
         let recording = (name == "own").then(|| history.record(&cluster));

@@ -171,7 +171,7 @@ fn a_database_that_is_older_than_the_log_is_distinguished_from_other_exits() {
 
 /// Corrupts one member, waits for etcd's alarm, and makes the controller's calls one by one.
 fn raises_the_alarm_and_accepts_the_controllers_calls(etcd: &Path) {
-    let bed = Bed::stable();
+    let bed = Bed::stable().with_strict_reconfig_check();
     let nodes = bed.three_voters(etcd);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let client = |node: &Node| {

@@ -18,8 +18,9 @@ fn drain(id: &str) -> Option<OneShot> {
 #[test]
 #[ignore = "needs etcd"]
 fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
-    let bed = Bed::with_boot();
+    let bed = Bed::stable().with_strict_reconfig_check().and_boot();
     let mut node = bed.joined("cp1");
+    bed.wait_until_removals_are_allowed();
     let etcd = node.etcd_pid();
     // A watch prolongs the drain, during which the member still votes.
     let watch = bed.watch(&node.client());
@@ -40,8 +41,9 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
-    let bed = Bed::with_boot();
+    let bed = Bed::stable().with_strict_reconfig_check().and_boot();
     let mut node = bed.joined("cp1");
+    bed.wait_until_removals_are_allowed();
     node.change_order(|o| o.drain = drain("drain-1"));
     node.wait_phase(KeeperPhase::Draining, "Removing");
     // With two voters the removal needs this member's vote. Without it etcd would be restarted.

@@ -59,6 +59,7 @@ fn a_real_log_names_its_owner_and_has_the_position_that_etcd_reports() {
 #[ignore = "needs etcd"]
 fn an_etcd_killed_in_its_very_first_start_leaves_a_database_without_a_log() {
     let mut etcd = Member::new("new", "http");
+    etcd.set_flag("unsafe-no-fsync", false);
     let data = etcd.data();
     // This peer accepts connections but never responds, so etcd hangs after creating its database.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();

@@ -174,7 +174,8 @@ fn a_damaged_database_with_a_right_digest_is_neither_verified_nor_restored() {
 #[test]
 #[ignore = "needs etcd"]
 fn a_deletion_that_is_repeated_after_a_restore_is_not_taken_for_the_first() {
-    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
+    let dir = temp_dir();
+    let program = Program::new(&etcd_bin("etcd"));
     let [data, backup, out] = ["data", "backup.db", "out.db"].map(|it| dir.path().join(it));
     let run = |steps: &[(&str, Option<&str>)]| {
         let etcd = program.start(&data, &[]).unwrap();
@@ -202,7 +203,8 @@ fn a_deletion_that_is_repeated_after_a_restore_is_not_taken_for_the_first() {
 #[test]
 #[ignore = "needs etcd"]
 fn after_the_log_was_deleted_and_etcd_has_run_again_nothing_is_complete() {
-    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
+    let dir = temp_dir();
+    let program = Program::new(&etcd_bin("etcd"));
     let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
     let run = |seed, count| {
         let etcd = program.start(&data, &[]).unwrap();
@@ -226,7 +228,8 @@ fn after_the_log_was_deleted_and_etcd_has_run_again_nothing_is_complete() {
 #[test]
 #[ignore = "needs etcd"]
 fn authentication_stays_on_and_a_denied_write_is_not_replayed() {
-    let (dir, program) = (temp_dir(), Program::new(&etcd_bin("etcd")));
+    let dir = temp_dir();
+    let program = Program::new(&etcd_bin("etcd"));
     let (data, out) = (dir.path().join("data"), dir.path().join("out.db"));
     let etcd = program.start(&data, &["--bcrypt-cost=4"]).unwrap();
     let Users { mut root, mut app } = etcd.enable_authentication(&program);

@@ -88,7 +88,8 @@ pub struct Source {
 
 impl Source {
     pub fn start(program: &Path, seed: u64, is_relayed: bool, keys: usize) -> Self {
-        let (dir, own) = (temp_dir(), Program::new(program));
+        let dir = temp_dir();
+        let own = Program::new(program);
         let (mut workload, path) = (Workload::new(seed, is_relayed), |name| dir.path().join(name));
         let first = own.start(&path("first"), &[]).unwrap();
         workload.create(&first, keys);

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_operator_node::contract::{Permission, PermissionKind};
-use etcd_operator_test_etcd::{Member, Timeouts, elect, temp_dir};
+use etcd_operator_test_etcd::{Member, Timeouts, elect, ports, temp_dir};
 use etcd_operator_types::KeeperPhase;
 
 use super::node::Node;
@@ -23,13 +23,20 @@ pub struct Bed {
     pub boot: Option<Member>,
     /// Those of boot etcd and of each node that is not a sole voter.
     timeouts: Timeouts,
+    pub(super) has_strict_reconfig_check: bool,
 }
 
 impl Bed {
     /// A cluster with real timeouts, for a test in which leaders die. The keepers restart their
     /// etcds unasked, and wait for three election timeouts before a recovery.
     pub fn new() -> Self {
-        Self { tmp: temp_dir(), ca: pki::Ca::new(), boot: None, timeouts: Timeouts::Real }
+        Self {
+            tmp: temp_dir(),
+            ca: pki::Ca::new(),
+            boot: None,
+            timeouts: Timeouts::Real,
+            has_strict_reconfig_check: false,
+        }
     }
 
     /// A cluster whose first member stays the leader.
@@ -42,6 +49,12 @@ impl Bed {
         Self::stable().and_boot()
     }
 
+    /// Lets etcd check changes of membership, as it does by default. Each new voter then delays the
+    /// next change by 5 s.
+    pub fn with_strict_reconfig_check(self) -> Self {
+        Self { has_strict_reconfig_check: true, ..self }
+    }
+
     /// Starts boot etcd.
     pub fn and_boot(mut self) -> Self {
         self.boot = Some(self.start_plain(Member::new("boot", "https")));
@@ -52,6 +65,9 @@ impl Bed {
     pub fn start_plain(&self, member: Member) -> Member {
         let mut member = member.with_certificates(&self.ca);
         member.set_timeouts(self.timeouts);
+        member.set_flag("strict-reconfig-check", self.has_strict_reconfig_check);
+        // Tests read its files, which grow in another way without syncs.
+        member.set_flag("unsafe-no-fsync", false);
         // The keeper sets the same limit. etcd 3.5 has a fixed one, and ignores the variable.
         member.environment.push(("ETCD_MAX_LEARNERS".into(), "9".into()));
         member.start_alone();
@@ -141,6 +157,14 @@ impl Bed {
             self.try_etcdctl(through, &["member", "remove", id])
                 .map_or_else(|why| gone(&why).then_some(()), |_| Some(()))
         });
+    }
+
+    /// With its strict check, etcd refuses membership changes for 5 s after a voter has connected,
+    /// which is most of a drain.
+    pub fn wait_until_removals_are_allowed(&self) {
+        let boot = &self.boot().url;
+        let learner = self.add_learner(boot, &ports::url("https"));
+        self.remove(boot, &learner);
     }
 
     /// Writes this value to each key, over one connection.

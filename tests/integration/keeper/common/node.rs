@@ -70,8 +70,7 @@ impl Node {
                 snapshot_count: 0,
                 extra_args: BTreeMap::from([
                     ("initial-election-tick-advance".into(), timeouts.advances_ticks().to_string()),
-                    // Otherwise each new voter delays the next change of membership by 5 s.
-                    ("strict-reconfig-check".into(), "false".into()),
+                    ("strict-reconfig-check".into(), bed.has_strict_reconfig_check.to_string()),
                 ]),
             },
             peers: boot.into_iter().collect(),
