@@ -38,11 +38,9 @@ impl ApiFailure {
     }
 
     pub(crate) fn of_response(code: u16, message: &str) -> Self {
-        let is_election = etcd::classify_message(message)
-            .is_some_and(|kind| etcd::ErrorKind::OF_ELECTIONS.contains(&kind));
         match code {
             429 => Self::Throttled,
-            500.. if is_election => Self::Interrupted,
+            500.. if etcd::is_of_election(message) => Self::Interrupted,
             500.. => Self::Unavailable,
             _ => Self::Refused,
         }
@@ -212,6 +210,12 @@ mod tests {
             (429, "storage is (re)initializing", ApiFailure::Throttled),
             (500, "etcdserver: leader changed", ApiFailure::Interrupted),
             (500, "code = Unknown desc = raft proposal dropped", ApiFailure::Interrupted),
+            (500, "etcdserver: no leader", ApiFailure::Interrupted),
+            (
+                500,
+                "etcdserver: request timed out, possibly due to previous leader failure",
+                ApiFailure::Interrupted,
+            ),
             (500, "etcdserver: request timed out", ApiFailure::Unavailable),
             (500, "failed calling webhook", ApiFailure::Unavailable),
         ] {

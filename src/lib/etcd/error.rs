@@ -143,9 +143,21 @@ impl ErrorKind {
     }
 }
 
-/// Classifies one of etcd's own messages, which an API server also passes on to its clients.
+/// Whether one of etcd's messages, as an API server passes it on, shows that an election has failed
+/// the request or is under way.
 #[must_use]
-pub fn classify_message(text: &str) -> Option<ErrorKind> {
+pub fn is_of_election(text: &str) -> bool {
+    match classify_message(text) {
+        Some(ErrorKind::NoLeader) => true,
+        // etcd adds this if the write was forwarded to a leader that has since been replaced.
+        Some(ErrorKind::Timeout) => text.contains("previous leader failure"),
+        Some(kind) => ErrorKind::OF_ELECTIONS.contains(&kind),
+        None => false,
+    }
+}
+
+/// Classifies one of etcd's own messages.
+fn classify_message(text: &str) -> Option<ErrorKind> {
     let table = [
         ("member not found", ErrorKind::MemberNotFound),
         ("Peer URLs already exists", ErrorKind::PeerUrlExists),

@@ -159,8 +159,12 @@ pub async fn member_list_after_election(
     }
     let own = expected.clone();
     let query = move |client: EtcdClient| async move { checked_list(&client, &own, timeout).await };
-    // "No leader" says more than this query's timeout would.
-    first_list(pki, endpoints, expected, query).await.or(list)
+    let is_unanswered = |error: &EndpointError| matches!(error, EndpointError::Etcd(_));
+    match first_list(pki, endpoints, expected, query).await {
+        // "No leader" says more than this query's timeouts would.
+        Err(MemberListError::AllFailed(errors)) if errors.iter().all(is_unanswered) => list,
+        answered => answered,
+    }
 }
 
 async fn first_list<F: Future<Output = Result<Members, EndpointError>> + Send>(

@@ -51,7 +51,7 @@ impl EtcdClient {
         timeout: Duration,
         request: impl Fn() -> F,
     ) -> Result<T, EtcdError> {
-        self.once(call, timeout, repeat_after(&[ErrorKind::LeaderChanged], request)).await
+        self.repeat_after(&[ErrorKind::LeaderChanged], call, timeout, request).await
     }
 
     /// Sends a write that is applied at most once.
@@ -61,7 +61,7 @@ impl EtcdClient {
         timeout: Duration,
         request: impl Fn() -> F,
     ) -> Result<T, EtcdError> {
-        self.once(call, timeout, repeat_after(&[ErrorKind::ProposalDropped], request)).await
+        self.repeat_after(&[ErrorKind::ProposalDropped], call, timeout, request).await
     }
 
     /// Sends a write that does no harm if it is applied twice, whatever others write in between.
@@ -93,7 +93,38 @@ impl EtcdClient {
                 }),
             }
         };
-        self.once(call, timeout, repeat_after(&ErrorKind::OF_ELECTIONS, attempt)).await
+        self.repeat_after(&ErrorKind::OF_ELECTIONS, call, timeout, attempt).await
+    }
+
+    /// Sends a request until it succeeds, fails with an error that is not of these kinds, or times out.
+    pub(super) async fn repeat_after<T, E: Into<CallError>, F: Future<Output = Result<T, E>>>(
+        &self,
+        kinds: &[ErrorKind],
+        call: &'static str,
+        timeout: Duration,
+        request: impl Fn() -> F,
+    ) -> Result<T, EtcdError> {
+        let mut pauses = Pauses::doubling(FIRST_PAUSE, LONGEST_PAUSE);
+        let mut last_response = None;
+        let attempts = async {
+            loop {
+                // A gRPC call's future has several kilobytes, which would add up in the callers' futures.
+                match Box::pin(request()).await.map_err(Into::<CallError>::into) {
+                    Err(error) if kinds.contains(&error.kind) => {
+                        last_response = Some(error.message)
+                    }
+                    result => return result,
+                }
+                sleep(pauses.next_pause()).await;
+            }
+        };
+        let mut result = self.once(call, timeout, attempts).await;
+        if let Err(EtcdError::Call { kind: ErrorKind::Timeout, message, .. }) = &mut result
+            && let Some(response) = last_response
+        {
+            *message = format!("{message}, after an attempt that failed with: {response}");
+        }
+        result
     }
 
     /// Returns once this member follows a leader of a later term, or is one.
@@ -105,22 +136,6 @@ impl EtcdClient {
                 return;
             }
         }
-    }
-}
-
-/// Sends a request until it succeeds, or fails with an error that is not of these kinds.
-pub(super) async fn repeat_after<T, E: Into<CallError>, F: Future<Output = Result<T, E>>>(
-    kinds: &[ErrorKind],
-    request: impl Fn() -> F,
-) -> Result<T, CallError> {
-    let mut pauses = Pauses::doubling(FIRST_PAUSE, LONGEST_PAUSE);
-    loop {
-        // A gRPC call's future has several kilobytes, which would add up in the callers' futures.
-        match Box::pin(request()).await.map_err(Into::into) {
-            Err(error) if kinds.contains(&error.kind) => {}
-            result => return result,
-        }
-        sleep(pauses.next_pause()).await;
     }
 }
 

@@ -5,7 +5,6 @@ use std::time::Duration;
 use etcd_client::DowngradeInfo;
 use etcd_operator_types::{ClusterId, EtcdVersion, MemberId};
 
-use super::retry::repeat_after;
 use super::{CallError, EtcdClient};
 use crate::error::{ErrorKind, EtcdError};
 
@@ -119,7 +118,7 @@ impl EtcdClient {
             }
             Ok(status)
         };
-        self.once("Status", timeout, repeat_after(&[ErrorKind::NoLeader], attempt)).await
+        self.repeat_after(&[ErrorKind::NoLeader], "Status", timeout, attempt).await
     }
 
     async fn request_status(&self) -> Result<MemberStatus, CallError> {

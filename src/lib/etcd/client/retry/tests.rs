@@ -109,3 +109,14 @@ async fn the_timeout_covers_all_attempts() {
     let error = client.revision(LONGEST_PAUSE).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
 }
+
+#[tokio::test]
+async fn a_timeout_names_the_error_of_the_last_attempt() {
+    let (client, _) = failing(DROPPED, DROPPED).await;
+    let dropped = || async {
+        Err::<(), _>(CallError { kind: ErrorKind::ProposalDropped, message: DROPPED.into() })
+    };
+    let error = client.write("Put", FIRST_PAUSE, dropped).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Timeout);
+    assert!(error.to_string().ends_with(DROPPED), "{error}");
+}
