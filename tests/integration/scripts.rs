@@ -51,11 +51,16 @@ fn a_demo_that_cannot_run_names_what_the_bed_and_kind_lack_and_builds_nothing() 
 
 #[test]
 fn the_demo_uses_kind_if_only_that_can_run() {
-    let output = run("stand_in bin/docker true
+    let kind = "stand_in bin/docker true
         stand_in bin/kind true
-        stand_in tests/kind/demo.sh 'echo running on kind'
-        tests/demo.sh");
+        stand_in tests/kind/demo.sh 'echo running on kind'";
+    let rust = "stand_in bin/cargo true
+        stand_in bin/cc true
+        stand_in bin/rustc 'echo rustc 99.0.0'";
+    let output = run(&format!("{kind}\n{rust}\ntests/demo.sh"));
     assert_has(&output.unwrap(), &["not root", "running on kind"]);
+    let without_rust = run(&format!("{kind}\ntests/demo.sh"));
+    assert_has(&without_rust.unwrap_err(), &["which needs no root:\n  Rust is missing"]);
 }
 
 #[test]
