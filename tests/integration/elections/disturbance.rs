@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_operator_test_etcd::wait::{PATIENCE, until};
 use etcd_operator_test_etcd::{Cluster, Member};
 
-use super::{QUOTA, metric, request_transfer};
+use super::{QUOTA, hand_over, metric};
 use crate::history::harness::State;
 
 /// It also stretches an election from a few milliseconds to a time that calls run into.
@@ -85,7 +85,7 @@ impl Disturbed {
             // `doctor --fix` moves the leader too.
             let leader = self.cluster.leader();
             if leader.name != successor.name {
-                request_transfer(leader, successor.id());
+                hand_over(leader, successor);
             }
         }
         running.join().unwrap()

@@ -6,7 +6,7 @@ use std::thread;
 use etcd_operator_test_etcd::wait::until;
 use etcd_operator_test_etcd::{Cluster, Member};
 
-use super::{FIX, QUOTA, fill_database, metric, request_transfer};
+use super::{FIX, QUOTA, fill_database, hand_over, metric, request_transfer};
 use crate::doctor::harness::{Machine as _, Report};
 
 #[test]
@@ -50,7 +50,7 @@ fn fix_with_election_in(method: &str, cluster: &mut Cluster, flags: &[&str]) -> 
             request_transfer(leader, dead);
             was_called || doctor.is_finished()
         });
-        request_transfer(leader, follower.id());
+        hand_over(leader, follower);
         doctor.join().unwrap()
     })
 }

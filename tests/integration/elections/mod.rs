@@ -7,6 +7,7 @@ mod every_command;
 
 use etcd_operator_test_etcd::Member;
 use etcd_operator_test_etcd::http::Server;
+use etcd_operator_test_etcd::wait::until;
 
 const QUOTA: &str = "--quota-backend-bytes=8000000";
 const FIX: [&str; 2] = ["--fix", "--yes"];
@@ -26,7 +27,16 @@ fn metric(member: &Member, prefix: &str) -> u64 {
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
-/// Asks a leader to hand over. Unlike `Cluster::move_leader`, this accepts that it may never happen.
+/// Waits until a leader has handed over. Unlike `Cluster::move_leader`, this accepts that a command
+/// moves the leadership too.
+fn hand_over(leader: &Member, successor: &Member) {
+    until("the leader to hand over", || {
+        request_transfer(leader, successor.id());
+        leader.status()["leader"] != leader.id()
+    });
+}
+
+/// Asks a leader to hand over. That may never happen.
 fn request_transfer(leader: &Member, successor: u64) {
     // etcd responds only if it sees that successor lead. The transfer outlasts the request.
     let limit = std::time::Duration::from_secs(1);
