@@ -102,7 +102,7 @@ advisories: ## Checks the dependencies against RustSec's security advisories, wh
 core-soak: toolchain ## What a release needs: lint, test, a scenario of each subject and the upgrade from the last release
 	@CORE=1 tests/soak.sh run
 
-soak: toolchain ## Every test that has not passed on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
+soak: toolchain ## Every test that has not run on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
 	@tests/soak.sh run
 
 soak-status: claim-target ## The shards of the soak, and their results on this commit; CORE=1 shows the core soak

@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
 # Runs every test once for a commit, in the shards of shards.txt. docs/development.md describes the soak.
-# usage: soak.sh run      runs what has not passed on this commit
+# usage: soak.sh run      runs what has not run on this commit
 #        soak.sh status   prints the results, and fails unless every test has passed
 #        soak.sh shards   prints the shards' names as a JSON array, for the nightly workflow; builds nothing
 #   CORE=1          only the core soak, which a release needs
 #   SHARD=NAME      run: only this shard
-#   FILTER=REGEX    run: the tests whose names match, even if they have passed
+#   FILTER=REGEX    run: the tests whose names match, even if they have run; that undoes no failure
 #   TEST_SEED=N     seed of the random tests (default: derived from the commit)
 set -euo pipefail
 verb=${1:-}
@@ -15,6 +15,8 @@ mapfile -t shards < <(awk '/^[a-z]/ {print $1}' tests/shards.txt)
 [ "$verb" != shards ] || exec jq -nc '$ARGS.positional' --args "${shards[@]}"
 # shellcheck source=tests/runner.sh
 . tests/runner.sh
+
+longest_core_minutes=120
 
 # Names what is tested: the commit, with a digest of any uncommitted changes and of the variables that change what a pass means.
 revision() {
@@ -51,7 +53,7 @@ status() {
     printf '\nThe %s of %s\nTranscripts: %s\n\n' "$title" "$tested" "$directory"
     results | awk -v title="$title" -v order="${shards[*]}" '
         $4 == "failed" {notes = notes "failed: " $3 " (" $1 ")\n"}
-        $4 == "flaky" {notes = notes "passed after a failure: " $3 " (" $1 ")\n"; $4 = "passed"}
+        $4 == "flaky" {notes = notes "passed after a failure: " $3 " (" $1 ")\n"; $4 = "failed"}
         {n[$1, $4]++; n["total", $4]++; seconds[$1] += $5; seconds["total"] += $5}
         END {
             printf "%-20s %7s %7s %8s %13s\n", "SHARD", "PASSED", "FAILED", "PENDING", "TEST MINUTES"
@@ -73,7 +75,7 @@ choose() {
         awk 'FILENAME == ARGV[1] {matches[$0]; next} $3 in matches' "$scratch/matches" "$scratch/candidates" > "$scratch/todo"
         [ -s "$scratch/todo" ] || die "FILTER=$FILTER selects no test of ${SHARD:-the $title}"
     else
-        awk '$4 == "failed" || $4 == "pending"' "$scratch/candidates" > "$scratch/todo"
+        awk '$4 == "pending"' "$scratch/candidates" > "$scratch/todo"
     fi
 }
 
@@ -118,7 +120,10 @@ run() {
     trap 'discard_if_changed || true; clean_up' EXIT
     for shard in "${shards[@]}"; do run_shard "$shard"; done
     status || true
+    [ "${CORE:-}" != 1 ] || [ "$SECONDS" -le $((longest_core_minutes * 60)) ] || echo "the core soak took more than $longest_core_minutes min: move a scenario to the soak"
     summarize "$title" "$(wc -l < "$scratch/catalog")"
+    [ -n "${FILTER:-}" ] || ! results | awk -v shard="${SHARD:-}" '(shard == "" || $1 == shard) && $4 ~ /failed|flaky/' | grep . > /dev/null ||
+        die "A test has failed in an earlier run on this commit, and is not retried."
     [ "${CORE:-}" != 1 ] || [ ! -s "$scratch/obstacles" ] || die "A release needs all of the core soak: run it on a machine that has what is missing."
 }
 

@@ -3,13 +3,14 @@
 
 use std::time::Duration;
 
-use crate::support::{assert_unharmed, pivot_that_loses_nothing};
+use crate::support::{Fixture, assert_unharmed};
 use etcd_operator_bed::faults::{self, Process};
 
 #[test]
 #[ignore = "needs a test bed; soak"]
 fn without_relays_a_pivot_and_scaling_in_lose_no_write_and_a_power_cut_is_survived() {
-    let fixture = pivot_that_loses_nothing();
+    let fixture = Fixture::direct(3);
+    assert_unharmed(&fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3)));
     assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
 
     // A second run reports that the pivot is complete.

@@ -26,4 +26,4 @@ pub mod workload;
 
 pub use fixture::Fixture;
 pub use process::{KillOnDrop, text_of};
-pub use witness::{assert_clean, assert_unharmed, light_load, pivot_that_loses_nothing};
+pub use witness::{assert_clean, assert_unharmed, light_load};

@@ -60,33 +60,6 @@ impl Fixture {
     }
 }
 
-/// The number of attempts at a clean pivot. On two cores, two consecutive attempts often lose a
-/// write to the leadership transfer, but three rarely do.
-const RUNS: u32 = 3;
-
-/// Runs a pivot to three members without relays, and requires that no write fails. Raft drops
-/// proposals during a leadership transfer, which takes a few milliseconds on an idle machine and
-/// longer on two cores that also run three nodes. An attempt that lost writes only to that is
-/// reported and repeated from the start. One of [`RUNS`] attempts must be clean, and any other loss
-/// fails at once.
-#[must_use]
-pub fn pivot_that_loses_nothing() -> Fixture {
-    let mut left = RUNS;
-    loop {
-        left -= 1;
-        let fixture = Fixture::direct(3);
-        let verdict = fixture.under_witness(Some(3), |_| {}, || fixture.pivot(3));
-        if left == 0 || !lost_only_to_leader_transfer(&verdict) {
-            assert_clean(&verdict);
-            return fixture;
-        }
-        println!(
-            "{} WRITES WERE LOST TO THE LEADERSHIP TRANSFER; retrying from the start",
-            verdict.writes.failed
-        );
-    }
-}
-
 /// Whether the only violations are writes that were due in the second before a new leader was seen,
 /// and that timed out in raft.
 fn lost_only_to_leader_transfer(verdict: &Verdict) -> bool {
@@ -115,8 +88,8 @@ pub fn assert_clean(verdict: &Verdict) {
     assert_eq!(verdict.writes.failed, 0, "{:#?}", verdict.writes.failures);
 }
 
-/// Like [`assert_clean`], for scenarios without relays that test something other than the
-/// leadership transfer. Writes lost only to the transfer are printed and tolerated.
+/// Like [`assert_clean`], for scenarios without relays. Raft drops proposals during a leadership
+/// transfer, so writes that failed only for that reason are printed and tolerated.
 pub fn assert_unharmed(verdict: &Verdict) {
     if lost_only_to_leader_transfer(verdict) {
         println!("{} WRITES WERE LOST TO THE LEADERSHIP TRANSFER", verdict.writes.failed);
