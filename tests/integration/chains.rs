@@ -30,7 +30,9 @@ fn no_chain_is_accepted_that_go_refuses() {
     let [seed, count] = [("TEST_SEED", "1"), ("CHAINS", "20000")]
         .map(|(name, default)| std::env::var(name).unwrap_or(default.into()));
     let mut go = Command::new("go");
-    go.args(["run", "./chains", &seed, &count]).stdout(Stdio::piped());
+    // With the flags of tests/bed/go/build.sh, the standard library is in the build cache already.
+    go.args(["run", "-trimpath", "-gcflags=all=-dwarf=false", "./chains", &seed, &count]);
+    go.env("CGO_ENABLED", "0").stdout(Stdio::piped());
     let mut go =
         go.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/conformance")).spawn().unwrap();
     let (mut by_both, mut only_by_go, mut only_by_us) = (0, 0, BTreeMap::new());
