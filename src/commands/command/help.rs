@@ -1,8 +1,11 @@
 //! Groups the commands by situation in `--help`, and gives each its examples.
 
+use clap::error::ErrorKind;
 use clap::{Command, FromArgMatches};
 
 use crate::output::table;
+
+const PRIVATE_KEY_PREFIX: &str = "AGE-SECRET-KEY-";
 
 /// A title, and the commands under it.
 pub type Group = (&'static str, &'static [&'static str]);
@@ -17,8 +20,20 @@ pub fn complete(command: Command, name: &str, groups: &[Group], examples: &str) 
 /// Parses this process's arguments, or exits with the help or an error.
 #[must_use]
 pub fn parse<T: FromArgMatches>(mut command: Command) -> T {
+    refuse_private_key(&mut command);
     let matches = command.get_matches_mut();
     T::from_arg_matches(&matches).unwrap_or_else(|error| error.format(&mut command).exit())
+}
+
+/// An error would quote the argument, and the output of a cron job or a pipeline is kept. What follows
+/// `--` is for another program.
+fn refuse_private_key(command: &mut Command) {
+    let mut arguments = std::env::args_os().take_while(|argument| argument != "--");
+    if arguments.any(|argument| argument.to_string_lossy().contains(PRIVATE_KEY_PREFIX)) {
+        let message = "an argument is a private key of age. --identity takes the name of a file \
+                       with that key, and --recipient the output of age-keygen -y FILE";
+        command.error(ErrorKind::ValueValidation, message).exit();
+    }
 }
 
 /// clap has only one heading for commands. Those in no group are the programs of the pods.

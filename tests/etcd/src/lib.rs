@@ -28,5 +28,5 @@ pub use directories::temp_dir;
 pub use election::{Voter, elect, find_leader};
 pub use lag::Lag;
 pub use member::Member;
-pub use programs::{etcd_bin, kill, other_etcd};
+pub use programs::{etcd_bin, kill, other_etcd, tool};
 pub use timeouts::Timeouts;

@@ -20,10 +20,15 @@ pub fn etcd_bin(name: &str) -> PathBuf {
 
 /// An etcd of another minor version: `etcd-3.5`, `etcd-3.7`.
 pub fn other_etcd(name: &str) -> PathBuf {
+    tool(&[name]).join("etcd")
+}
+
+/// The directory that `tests/tools.sh` prints for these arguments.
+pub fn tool(arguments: &[&str]) -> PathBuf {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("tools.sh");
-    let built = Command::new(script).arg(name).stderr(Stdio::inherit()).output().unwrap();
-    assert!(built.status.success(), "{name} was not built");
-    Path::new(String::from_utf8_lossy(&built.stdout).trim()).join("etcd")
+    let built = Command::new(script).args(arguments).stderr(Stdio::inherit()).output().unwrap();
+    assert!(built.status.success(), "{arguments:?} was not installed");
+    Path::new(String::from_utf8_lossy(&built.stdout).trim()).to_owned()
 }
 
 /// Sends a signal, and returns whether it was sent. After SIGSTOP it waits until the process

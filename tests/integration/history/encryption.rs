@@ -13,10 +13,10 @@ use etcd_operator_types::Timestamp;
 use super::commands::{snapshot, text};
 use super::harness::{DAY, History, SHORT_WINDOW, Writes, assert_serves, now};
 use crate::doctor::harness::Cluster;
-use crate::keeper::common::{etcd_bin, other_etcd, wait_for};
+use crate::keeper::common::{etcd_bin, wait_for};
 
 fn tool(package: &str, program: &str) -> Command {
-    Command::new(other_etcd(package).with_file_name(program))
+    Command::new(etcd_operator_test_etcd::tool(&[package]).join(program))
 }
 
 #[track_caller]
@@ -32,6 +32,16 @@ fn keygen(dir: &Path, name: &str, flags: &[&str]) -> (PathBuf, String) {
     output(tool("age", "age-keygen").args(flags).arg("-o").arg(&file));
     let public = output(tool("age", "age-keygen").arg("-y").arg(&file));
     (file, String::from_utf8(public).unwrap().trim().to_owned())
+}
+
+#[test]
+fn a_private_key_on_the_command_line_is_not_printed() {
+    let key = "AGE-SECRET-KEY-1EXAMPLE";
+    for args in [&["list", ".", "--identity", key][..], &["verify", ".", key], &["list", "-o", key]]
+    {
+        let printed = snapshot(args, 2, "--identity takes the name of a file");
+        assert!(!printed.contains(key), "{printed}");
+    }
 }
 
 #[test]
