@@ -564,6 +564,11 @@ spec:
                 items:
                   description: One copy of a backup.
                   properties:
+                    address:
+                      description: |-
+                        URL of the copy's prefix in an object store, with the store's endpoint, region and account.
+                        `etcd-operator rebuild`, `recover` and `snapshot` accept it.
+                      type: string
                     bytes:
                       description: Size of the stored backup in bytes.
                       format: int64

@@ -134,7 +134,7 @@ pub enum Command {
     /// cluster, and restarts this node's API server. If it is interrupted, run it again.
     ///
     /// Run this on a node while the Kubernetes API is down. While that is up, use `kubectl etcd restore`.
-    Recover(RecoverArgs),
+    Recover(Box<RecoverArgs>),
     #[allow(missing_docs, reason = "the help text is that of its arguments' type")]
     Rebuild(Box<RebuildArgs>),
     /// Inspect, back up, restore and undo; the same as `kubectl etcd`.
@@ -186,7 +186,7 @@ impl Command {
             Self::Pivot(args) => pivot::main(args),
             Self::Relay(args) => crate::relay::main(args),
             Self::Snapshot(args) => crate::snapshot::main(args),
-            Self::Recover(args) => etcd_operator_recover::main(args),
+            Self::Recover(args) => etcd_operator_recover::main(*args),
             Self::Rebuild(args) => rebuild::main(&args),
             Self::Ctl(args) => plugin::main(args),
             Self::Crds(flags) => flags.run(),

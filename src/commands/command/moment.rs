@@ -4,13 +4,13 @@ use std::path::Path;
 
 use clap::Args;
 use etcd_operator_backup::history::{Catalog, Extracted, Moment, MomentError, extract, local_zone};
-use etcd_operator_backup::{DiskReserve, Error, Identities, Store};
+use etcd_operator_backup::{DiskReserve, Error, Identities, Location, Store};
 use etcd_operator_client::clock;
 
 use crate::output::errln;
 
 /// The flag `--to`.
-#[derive(Args)]
+#[derive(Args, Default)]
 pub struct To {
     /// The moment of a continuous backup: a revision, a local time such as 10:40 or "2026-12-27
     /// 10:40", an RFC 3339 time, or an age such as 15m. Default: the last one.
@@ -29,12 +29,12 @@ pub fn warn(catalog: &Catalog) {
 }
 
 impl To {
-    /// Whether `source` is a directory, which has moments.
-    pub fn applies_to(&self, source: &Path) -> Result<bool, Error> {
-        if source.is_dir() || self.to.is_none() {
-            return Ok(source.is_dir());
+    /// The backups of `source` if it is a directory, which has moments. Fails if the flag was given
+    /// for a file.
+    pub fn directory<'a>(&self, source: &'a Location) -> Result<Option<&'a Store>, Error> {
+        if source.directory().is_some() || self.to.is_none() {
+            return Ok(source.directory());
         }
-        let source = source.display();
         Err(Error::Config(format!("--to: {source} is not the directory of a continuous backup")))
     }
 
@@ -44,8 +44,8 @@ impl To {
 
     /// Names the moment, or fails if the directory does not have it. Warns if it may not be what the
     /// user expects.
-    pub async fn describe(&self, dir: &Path) -> Result<String, Error> {
-        let catalog = &Catalog::of(&Store::directory(dir)?).await?;
+    pub async fn describe(&self, store: &Store) -> Result<String, Error> {
+        let catalog = &Catalog::of(store).await?;
         let zone = local_zone();
         let window = catalog.window_of(self.moment(), &zone)?;
         let moment = self.to.unwrap_or(Moment::Time(window.until)).describe(&zone);
@@ -66,14 +66,14 @@ impl To {
     /// Writes the plain snapshot of the moment to `out`.
     pub async fn extract(
         &self,
-        dir: &Path,
+        store: &Store,
         keys: Identities,
         out: &Path,
         space: &DiskReserve,
     ) -> Result<Extracted, Error> {
-        let store = Store::directory(dir)?.with_keys(keys);
+        let store = store.clone().with_keys(keys);
         // An error here is not returned: the extraction then fails too, and gives better advice.
-        let described = self.describe(dir).await;
+        let described = self.describe(&store).await;
         let extracted = extract(&store, self.moment(), &local_zone(), out, space).await?;
         let moment = described.unwrap_or_else(|_| self.moment().describe(&local_zone()));
         extracted.skipped.iter().for_each(|why| errln!("used other files, because {why}"));

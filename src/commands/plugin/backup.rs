@@ -210,7 +210,7 @@ fn text(all: &[Summary], now: Timestamp) -> String {
 /// The row of one copy, or of an EtcdBackup that has none.
 fn snapshot_row(summary: &Summary, copy: Option<&Copy>, now: Timestamp) -> [String; 9] {
     let [taken, revision, bytes, kept, location] = match copy {
-        Some(Copy { node, taken }) => [
+        Some(Copy { node, taken, .. }) => [
             age(&taken.time, now),
             taken.revision.to_string(),
             size(u64::try_from(taken.bytes).unwrap_or(0)),

@@ -147,10 +147,8 @@ pub enum RecoverError {
          snapshot, name the file"
     )]
     EmptyBackup,
-    #[error("--backup {path} cannot be read: {why}. Correct that, or leave it out")]
-    UnreadableBackup { path: PathBuf, why: String },
-    #[error("{0}; get a new presigned URL, or copy the backup to this node")]
-    Download(#[source] etcd_operator_backup::Error),
+    #[error("--backup {name} cannot be read: {why}. Correct that, or leave it out")]
+    UnreadableBackup { name: String, why: String },
     #[error(transparent)]
     History(#[from] etcd_operator_backup::Error),
     #[error(transparent)]

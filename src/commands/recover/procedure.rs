@@ -8,9 +8,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::datastore::{has_cluster, what_goes_back};
+use etcd_operator_backup::Address;
+use etcd_operator_backup::datastore::{buckets_of, has_cluster, what_goes_back};
 use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::BucketCaFlag;
+use etcd_operator_command::output::quote;
 use etcd_operator_etcd::wal;
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryStep, Source};
 use etcd_operator_node::control_plane::children;
@@ -171,15 +174,17 @@ impl<'a> Rebuild<'a> {
     /// Offers a salvage of the member's files, the backups on the node, and these further ones.
     pub(crate) async fn offer_salvage_and_backups(
         &mut self,
-        named_backups: &[PathBuf],
+        named_backups: &[Address],
         identity: &IdentityFlag,
+        bucket_ca: &BucketCaFlag,
         target: &Target,
     ) -> Result<(), RecoverError> {
         let own = self.usable_files().ok();
         check_space(self.paths, own.map_or(0, |own| own.db_mib << 20))?;
         let files = own.map(|own| Input::of(&self.paths.member(&own.name)));
-        let mut found_backups = children(&self.paths.backups());
-        found_backups.retain(|dir| !children(dir).is_empty() && !named_backups.contains(dir));
+        let on_node = children(&self.paths.backups()).into_iter();
+        let on_node = on_node.filter(|dir| !children(dir).is_empty()).map(Address::Path);
+        let found_backups = Vec::from_iter(on_node.filter(|dir| !named_backups.contains(dir)));
         self.console.say("Reading this node's data and the backups ...");
         let paths = self.paths.clone();
         let report = self.report.clone();
@@ -190,12 +195,14 @@ impl<'a> Rebuild<'a> {
             files: files.as_ref(),
             named_backups,
             found_backups: &found_backups,
+            bucket_ca: bucket_ca.file(),
             keys: &identity.keys(),
         };
         evaluation.add_to(&mut self.sources).await?;
         self.has_offered_backups = true;
         let gone = other_endpoints(self.report).map(|url| format!("--gone={url}"));
-        self.from_snapshot_flags = gone.chain(identity.flag()).chain(target.flags()).collect();
+        self.from_snapshot_flags =
+            gone.chain(identity.flag()).chain(bucket_ca.flag()).chain(target.flags()).collect();
         // A salvage cannot see that the whole disk is an older copy. The keeper has recorded it.
         let required = keeper_state(self.paths).and_then(|state| state.required_index);
         let is_rolled_back = required.zip(own).is_some_and(|(required, own)| {
@@ -210,17 +217,17 @@ impl<'a> Rebuild<'a> {
     }
 
     /// A backup that the administrator has named is not passed over for a typo or a missing key.
-    fn check_readable(&self, backup: &Path) -> Result<(), RecoverError> {
+    fn check_readable(&self, backup: &Address) -> Result<(), RecoverError> {
         let mut why = String::new();
         for evaluated in &self.sources.all {
-            if evaluated.backup.as_deref() == Some(backup) {
+            if evaluated.backup.as_ref() == Some(backup) {
                 if evaluated.source.condition != Condition::Unavailable {
                     return Ok(());
                 }
                 why = evaluated.problem.clone().unwrap_or_default();
             }
         }
-        Err(RecoverError::UnreadableBackup { path: backup.to_owned(), why })
+        Err(RecoverError::UnreadableBackup { name: backup.to_string(), why })
     }
 
     /// The member's data, intact or not. The error says why it is no source of any kind.
@@ -256,6 +263,9 @@ impl<'a> Rebuild<'a> {
             None => (self.check_member()?, Vec::new()),
         };
         self.print_losses(&choice.losses);
+        if !choice.losses.is_empty() {
+            self.print_unread_buckets(best);
+        }
         if self.report.removed && best.source.history == History::Unproven {
             self.console.say(former_data::advice(self.paths, self.report).trim_start());
         }
@@ -313,6 +323,26 @@ impl<'a> Rebuild<'a> {
         }
         what_goes_back(snapshot, namespace, cluster)
             .map_err(|source| RecoverError::Unsound { name: best.name.clone(), source })
+    }
+
+    /// Names the buckets that the cluster was backed up to, unless the administrator has offered one.
+    fn print_unread_buckets(&self, best: &Evaluated) {
+        let is_remote = |source: &Evaluated| {
+            source.backup.as_ref().is_some_and(|address| address.path().is_none())
+        };
+        let Some(snapshot) = &best.snapshot else { return };
+        if self.sources.all.iter().any(is_remote) {
+            return;
+        }
+        let Report { namespace, cluster, .. } = self.report;
+        // This is only advice, and the snapshot has passed its checks.
+        for (name, address) in buckets_of(snapshot, namespace, cluster).unwrap_or_default() {
+            self.console.say(format!(
+                "The bucket of EtcdBackup {name} was not read, and may have later writes. To compare \
+                 it, run with its credentials: etcd-operator recover --backup {}",
+                quote(&address)
+            ));
+        }
     }
 
     fn print_losses(&self, losses: &[Loss]) {

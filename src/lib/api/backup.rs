@@ -304,15 +304,45 @@ pub struct EtcdBackupStatus {
     pub observed_generation: Option<i64>,
 }
 
+impl EtcdBackup {
+    /// The URL of its bucket for a command. Until a backup has been stored there, it has only what
+    /// the spec says, and lacks the settings that are in a Secret.
+    #[must_use]
+    pub fn bucket_address(&self) -> Option<String> {
+        let bucket = self.spec.bucket()?;
+        let mut copies = self.status.iter().flat_map(|status| &status.newest);
+        let stored = copies.find(|copy| copy.is_in(&bucket.url()) && !copy.address.is_empty());
+        Some(stored.map_or_else(|| bucket.address(), |copy| copy.address.clone()))
+    }
+}
+
 /// One copy of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Copy {
     /// Name of the node that stores the copy. Empty if the copy is in an object store.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub node: String,
+    /// URL of the copy's prefix in an object store, with the store's endpoint, region and account.
+    /// `etcd-operator rebuild`, `recover` and `snapshot` accept it.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub address: String,
     /// The backup.
     #[serde(flatten)]
     pub taken: BackupTaken,
+}
+
+impl Copy {
+    /// A copy on a node.
+    #[must_use]
+    pub fn on_node(node: String, taken: BackupTaken) -> Self {
+        Self { node, address: String::new(), taken }
+    }
+
+    /// Whether it is in this directory, or under this URL.
+    #[must_use]
+    pub fn is_in(&self, location: &str) -> bool {
+        self.taken.path.rsplit_once('/').is_some_and(|(dir, _)| dir == location)
+    }
 }
 
 /// State of a restore test.

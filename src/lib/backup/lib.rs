@@ -15,6 +15,7 @@ pub mod history;
 mod http;
 mod job;
 pub mod keys;
+mod location;
 mod manifest;
 mod plain;
 mod progress;
@@ -33,6 +34,7 @@ pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
 pub use job::{Job, Sharing};
+pub use location::{Address, AddressError, BucketUrl, Location, Stored};
 pub use manifest::{ClusterLineage, DATA, FORMAT, MANUAL_RUN, Manifest, Name, is_data};
 pub use plain::{
     Expected, UnpackError, make_plain, manifest_beside, remove_partial, unpack, write_plain,

@@ -37,6 +37,12 @@ pub enum UnpackError {
         /// The cause.
         source: Error,
     },
+    /// A URL that needs no credentials cannot be read.
+    #[error(
+        "{0}; get a new presigned URL, copy the backup to this machine, or name its bucket as in \
+         s3://BUCKET/PREFIX?endpoint=https://HOST"
+    )]
+    Download(#[source] Error),
     /// The backup with this name is not the one that its manifest describes.
     #[error("{0} is a valid snapshot, but does not match its manifest")]
     Mismatch(String),

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::local::LocalFileSystem;
-use object_store::path::Path;
+use object_store::path::{Path, PathPart};
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt as _, buffered::BufWriter};
 use tokio::io::AsyncRead;
 use tokio_util::io::StreamReader;
@@ -42,6 +42,8 @@ pub struct Store {
     dir: Option<PathBuf>,
     /// The most backups that are listed.
     most: usize,
+    /// Whether a listing fails if the bucket does not respond for one of the manifests.
+    lists_all_or_fails: bool,
     /// The keys with which its history is read.
     pub(crate) keys: Identities,
 }
@@ -116,6 +118,7 @@ impl Store {
             prefix: Path::default(),
             dir: Some(dir.to_owned()),
             most: usize::MAX,
+            lists_all_or_fails: false,
             keys: Identities::default(),
         })
     }
@@ -123,7 +126,14 @@ impl Store {
     /// Uses a prefix in an object store.
     #[must_use]
     pub fn objects(objects: Arc<dyn ObjectStore>, prefix: Path) -> Self {
-        Self { objects, prefix, dir: None, most: usize::MAX, keys: Identities::default() }
+        Self {
+            objects,
+            prefix,
+            dir: None,
+            most: usize::MAX,
+            lists_all_or_fails: false,
+            keys: Identities::default(),
+        }
     }
 
     /// Sets the keys with which its history is read.
@@ -139,12 +149,28 @@ impl Store {
         Self { most: if self.is_local() { usize::MAX } else { NEWEST }, ..self }
     }
 
+    /// For a command, which would otherwise take an older backup after one failed request. A
+    /// recorder goes on instead, and lists again later.
+    pub(crate) fn listing_all_or_failing(self) -> Self {
+        Self { lists_all_or_fails: true, ..self }
+    }
+
+    /// Whether a bucket has failed a request in a way that says nothing about the object.
+    pub(crate) fn is_outage(&self, error: &Error) -> bool {
+        !self.is_local() && error.reason() == FailureReason::StoreUnavailable
+    }
+
     pub(crate) fn is_local(&self) -> bool {
         self.dir.is_some()
     }
 
     fn path(&self, name: &str) -> Path {
         name.split('/').fold(self.prefix.clone(), Path::join)
+    }
+
+    /// Unlike [`Self::path`], this keeps the characters that another tool may have put into a name.
+    fn literal_path(&self, file: &str) -> Path {
+        self.prefix.clone().join(PathPart::parse(file).unwrap_or_else(|_| file.into()))
     }
 
     /// An object's name for messages.
@@ -216,6 +242,9 @@ impl Store {
                 }
                 // The backup was pruned after it had been listed.
                 Err(Error::Store { reason: FailureReason::StoreMissing, .. }) => {}
+                Err(error) if self.lists_all_or_fails && self.is_outage(&error) => {
+                    return Err(error);
+                }
                 Err(error) => listing.damaged.push((name, error)),
             }
         }
@@ -254,13 +283,30 @@ impl Store {
     /// # Errors
     /// When it cannot be opened.
     pub async fn read(&self, name: &Name) -> Result<impl AsyncRead + Send + Unpin + use<>, Error> {
-        let file = name.data();
-        let object = self
-            .objects
-            .get(&self.path(&file))
-            .await
-            .map_err(store(format!("cannot read {}", self.display_name(&file))))?;
-        Ok(StreamReader::new(Box::pin(object.into_stream().map_err(std::io::Error::other))))
+        Ok(self.read_object(&name.data()).await?.0)
+    }
+
+    /// Opens an object of any name, and returns it with its size.
+    pub(crate) async fn read_object(
+        &self,
+        file: &str,
+    ) -> Result<(impl AsyncRead + Send + Unpin + use<>, u64), Error> {
+        let object = self.objects.get(&self.literal_path(file)).await;
+        let object = object.map_err(store(format!("cannot read {}", self.display_name(file))))?;
+        let bytes = object.meta.size;
+        let data = object.into_stream().map_err(std::io::Error::other);
+        Ok((StreamReader::new(Box::pin(data)), bytes))
+    }
+
+    /// Whether an object exists and is not empty. Some stores show a prefix as an empty object, and
+    /// others deny a request for one that is missing.
+    pub(crate) async fn has_content(&self, file: &str) -> Result<bool, Error> {
+        let found = self.objects.head(&self.literal_path(file)).await;
+        match found.map_err(store(format!("cannot look up {}", self.display_name(file)))) {
+            Ok(object) => Ok(object.size > 0),
+            Err(error) if self.is_outage(&error) => Err(error),
+            Err(_) => Ok(false),
+        }
     }
 
     /// A writer for a backup's data. The object appears only when the writer is shut down.

@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use etcd_operator_api::member::BackupTaken;
+use etcd_operator_api::backup::Copy;
 use etcd_operator_backup::{
-    self as backup, Job, Progress, Request, Retention, Sharing, SpaceCheck, SpaceError, Stage,
-    Store,
+    self as backup, Address, Job, Progress, Request, Retention, Sharing, SpaceCheck, SpaceError,
+    Stage, Store,
 };
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::Dial;
@@ -21,7 +21,7 @@ use crate::access::Access;
 use crate::lease::Claim;
 use crate::stores::StoreError;
 
-pub(crate) type UploadResult = Result<BackupTaken, Arc<StoreError>>;
+pub(crate) type UploadResult = Result<Box<Copy>, Arc<StoreError>>;
 
 #[derive(Clone)]
 pub(crate) enum UploadState {
@@ -126,6 +126,8 @@ pub(crate) struct Upload {
     pub(crate) store: Store,
     /// The store's URL as the status shows it.
     pub(crate) store_url: String,
+    /// The same with the store's settings, for the commands.
+    pub(crate) address: Address,
     pub(crate) request: Request,
     pub(crate) retention: Retention,
     pub(crate) lease: Claim,
@@ -147,10 +149,10 @@ impl Upload {
         lock(&shared.transfers).insert(self.request.id.clone(), Arc::clone(&transfer));
         let result = self.take(&transfer).await;
         lock(&shared.transfers).remove(&self.request.id);
-        self.lease.is_held().then(|| result.map_err(|error| Arc::new(error.into())))
+        self.lease.is_held().then(|| result.map(Box::new).map_err(|error| Arc::new(error.into())))
     }
 
-    async fn take(&self, transfer: &Transfer) -> Result<BackupTaken, backup::Error> {
+    async fn take(&self, transfer: &Transfer) -> Result<Copy, backup::Error> {
         let etcd = self.access.endpoint(self.dial.as_ref(), &self.endpoint).await?;
         let job = Job {
             etcd: etcd.as_ref(),
@@ -163,7 +165,7 @@ impl Upload {
             progress: &transfer.progress,
             clock: clock::now,
         };
-        job.run().await
+        Ok(Copy { node: String::new(), address: self.address.to_string(), taken: job.run().await? })
     }
 }
 

@@ -1,5 +1,6 @@
 //! Backups in a directory and in object stores.
 
+pub mod addresses;
 mod buckets;
 pub mod common;
 mod keys;

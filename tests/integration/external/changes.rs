@@ -122,8 +122,7 @@ impl<'a> Recording<'a> {
 
     /// A gap, or a restart of the recorder, would have needed a second one.
     fn assert_has_one_snapshot(&self) {
-        let list = format!("ls {}/*.db.zst.age", self.installation.stored(self.name).display());
-        let snapshots = self.installation.cluster.run(&list).ok();
-        assert_eq!(snapshots.lines().count(), 1, "{snapshots}");
+        let snapshots = self.installation.list_at_reported_address(self.name);
+        assert_eq!(snapshots.matches(".db.zst.age").count(), 1, "{snapshots}");
     }
 }

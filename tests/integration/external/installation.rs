@@ -85,6 +85,19 @@ impl Installation {
         self.store.path(&format!("data/{BUCKET}/{name}"))
     }
 
+    /// Lists the backups at the address in an EtcdBackup's status, with only the credentials and the CA.
+    pub fn list_at_reported_address(&self, name: &str) -> String {
+        let address = self.status(name)["newest"][0]["address"].take();
+        fs::write(self.store.path("ca.crt"), &self.store.ca).unwrap();
+        let list = format!(
+            "AWS_ACCESS_KEY_ID={ID} AWS_SECRET_ACCESS_KEY={SECRET} \
+             etcd-operator snapshot list '{}' --bucket-ca '{}'",
+            address.as_str().filter(|url| url.contains(&self.store.endpoint())).unwrap(),
+            self.store.path("ca.crt").display()
+        );
+        self.cluster.run(&list).ok()
+    }
+
     pub fn status(&self, name: &str) -> Value {
         self.cluster.get(NAMESPACE, &format!("etcdbackup/{name}"))["status"].take()
     }

@@ -45,7 +45,7 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("object-name", "src", r#""{}""#),
     ("plugin-reason", "src/commands/plugin", r#""{}""#),
     ("preflight-check", "src/pods/agent", r#""{}""#),
-    ("rebuild-variable", "src/commands/recover/rebuild", r#""{}""#),
+    ("rebuild-variable", "src/lib/backup/location", r#""{}""#),
     ("recording-reason", "src/lib/api", r#""{}""#),
     ("recover-path", "src/commands/recover", r#""{}""#),
     ("relay-metric", "src/pods/relay", r#""{}""#),

@@ -153,11 +153,10 @@ pub fn damage(file: &Path) {
     Db::open(file).unwrap().verify().unwrap_err();
 }
 
-/// `snapshot save` of a member into a directory.
-pub fn save_command(node: &Node, dir: &Path) -> Command {
-    fs::create_dir_all(dir).unwrap();
+/// `snapshot save` of a member, still without a destination.
+pub fn save_command(node: &Node) -> Command {
     let mut command = Command::new(crate::operator_path());
-    command.args(["snapshot", "save", "--endpoint", &node.client()]).arg(dir);
+    command.args(["snapshot", "save", "--endpoint", &node.client()]);
     for (flag, file) in [("--cacert", "ca.crt"), ("--cert", "client.crt"), ("--key", "client.key")]
     {
         command.arg(flag).arg(node.paths.pki().join(file));
@@ -167,6 +166,7 @@ pub fn save_command(node: &Node, dir: &Path) -> Command {
 
 /// Takes a backup of a member into a directory, and returns that.
 pub fn back_up(node: &Node, dir: &Path, flags: &[&str]) -> String {
-    text_of(&save_command(node, dir).args(flags).output().unwrap()).unwrap();
+    fs::create_dir_all(dir).unwrap();
+    text_of(&save_command(node).arg(dir).args(flags).output().unwrap()).unwrap();
     dir.display().to_string()
 }

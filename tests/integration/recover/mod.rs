@@ -1,5 +1,6 @@
 //! `etcd-operator recover` on the data of real etcd members.
 
+mod buckets;
 mod control_plane;
 mod dead_ends;
 mod guided;

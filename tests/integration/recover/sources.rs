@@ -194,7 +194,8 @@ fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
     let dir = node.paths.backups().join("default");
-    let recorder = Background(save_command(&node, &dir).arg("--continuous").spawn().unwrap());
+    fs::create_dir_all(&dir).unwrap();
+    let recorder = Background(save_command(&node).arg(&dir).arg("--continuous").spawn().unwrap());
     let until_recorded = |revision: i64| {
         until("the recorder", || {
             let list =

@@ -10,10 +10,10 @@ use etcd_operator_backup::{SpaceError, UnpackError};
 pub(crate) enum SnapshotError {
     #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
-    #[error("{path}: {source}")]
-    Snapshot { path: PathBuf, source: etcd_operator_backup::Error },
-    #[error("{path} {source}; expected a backup, a snapshot or an intact database of etcd")]
-    Database { path: PathBuf, source: etcd_operator_etcd::db::DbError },
+    #[error("{name}: {source}")]
+    Snapshot { name: String, source: etcd_operator_backup::Error },
+    #[error("{name} {source}; expected a backup, a snapshot or an intact database of etcd")]
+    Database { name: String, source: etcd_operator_etcd::db::DbError },
     #[error(transparent)]
     Backup(#[from] etcd_operator_backup::Error),
     #[error(transparent)]
@@ -44,8 +44,8 @@ pub(crate) enum SnapshotError {
     /// The details have been printed.
     #[error("verification failed")]
     VerificationFailed,
-    #[error("{0} is no directory; create it first")]
-    NoDirectory(PathBuf),
+    #[error("{0} has no manifest, and so nothing to list; `snapshot verify` reads it")]
+    NoManifest(String),
     #[error("{0} already exists; specify a new directory")]
     DataDirExists(PathBuf),
     #[error("{path}: {source}; specify its path with --etcdutl")]

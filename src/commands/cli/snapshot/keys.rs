@@ -7,20 +7,21 @@ use std::path::Path;
 
 use etcd_operator_backup::history::{Catalog, extract_end};
 use etcd_operator_backup::keys::{self, Choice, Verdict, Wanted};
-use etcd_operator_backup::{DiskReserve, Error, FailureReason, Identities, Manifest, Store};
+use etcd_operator_backup::{
+    Address, DiskReserve, Error, FailureReason, Identities, Location, Manifest, Store,
+};
 use etcd_operator_command::output::errln;
 use serde_json::{Value, json};
 
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
-use super::read::parent;
 
 /// Prints the versions of the keys in a directory, oldest first.
-pub(super) async fn print_versions(store: &Store, dir: &Path) -> Result<(), Error> {
+pub(super) async fn print_versions(store: &Store, dir: &Address) -> Result<(), Error> {
     let versions = keys::list(store).await?;
     for version in &versions.intact {
-        let file = dir.join(version.object());
-        errln!("keys: of node {}, saved {:.0}, {}", version.node, version.saved, file.display());
+        let file = dir.join(&version.object());
+        errln!("keys: of node {}, saved {:.0}, {file}", version.node, version.saved);
         version.unsaved.iter().for_each(|lack| errln!("  not saved: {lack}"));
     }
     versions.damaged.iter().for_each(|damage| errln!("{damage}"));
@@ -91,18 +92,18 @@ impl<'a> KeyCheck<'a> {
     /// Returns the result as JSON, if keys were compared.
     pub(super) async fn backup(
         &mut self,
-        file: &Path,
+        file: &Location,
         manifest: &Manifest,
         plain: Option<&Path>,
     ) -> Result<Option<Value>, Error> {
         if self.identities.is_empty() {
             return Ok(None);
         }
-        let store = Store::directory(parent(file))?;
+        let Some(store) = file.parent()? else { return Ok(None) };
         if keys::list(&store).await?.intact.is_empty() {
             return Ok(None);
         }
-        let name = file.display().to_string();
+        let name = file.to_string();
         let wanted = Wanted { cluster_uid: &manifest.cluster_uid, time: Some(manifest.taken) };
         let Some(plain) = plain else {
             self.fail(format!("{name}: the keys were not checked"));

@@ -1,12 +1,12 @@
 //! `snapshot list`: prints the backups in a directory.
 
 use std::ops::RangeInclusive;
-use std::path::PathBuf;
 
 use clap::Args;
-use etcd_operator_backup::Store;
 use etcd_operator_backup::history::{Catalog, Damage, Moment, Window, local_zone};
+use etcd_operator_backup::{Address, Location, Store};
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
 
@@ -16,17 +16,34 @@ use super::rows::{NO_BACKUPS, Row, print, print_damage};
 
 #[derive(Args)]
 pub(super) struct List {
-    /// The directory to list.
-    dir: PathBuf,
+    /// The directory to list, or one backup: a path, or a URL such as s3://BUCKET/PREFIX.
+    #[arg(value_parser = AddressParser)]
+    dir: Address,
     #[command(flatten)]
     identity: IdentityFlag,
+    #[command(flatten)]
+    bucket_ca: BucketCaFlag,
     #[command(flatten)]
     format: Format,
 }
 
 impl List {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
-        let store = Store::directory(&self.dir)?.with_keys(self.identity.keys());
+        let location = self.bucket_ca.open(&self.dir).await?;
+        match location.directory() {
+            Some(store) => self.list_directory(store.clone().with_keys(self.identity.keys())).await,
+            None => self.list_file(&location).await,
+        }
+    }
+
+    async fn list_file(&self, file: &Location) -> Result<(), SnapshotError> {
+        let manifest = file.read().await?.manifest;
+        let manifest = manifest.ok_or_else(|| SnapshotError::NoManifest(file.to_string()))?;
+        print(self.format, &[Row::of_manifest(file.address(), &manifest)]);
+        Ok(())
+    }
+
+    async fn list_directory(&self, store: Store) -> Result<(), SnapshotError> {
         let listing = store.list().await?;
         let mut catalog = Catalog::of(&store).await?;
         let is_continuous = !catalog.segments.is_empty();
@@ -43,15 +60,15 @@ impl List {
         }
         print_versions(&store, &self.dir).await?;
         if listing.backups.is_empty() {
-            errln!("{}: {NO_BACKUPS}", self.dir.display());
+            errln!("{}: {NO_BACKUPS}", self.dir);
         }
         for (name, error) in &listing.damaged {
-            errln!("{}: {error}", self.dir.join(name.data()).display());
+            errln!("{}: {error}", self.dir.join(&name.data()));
         }
         for name in &listing.unfinished {
             errln!(
                 "{}: no manifest; the backup is incomplete or in progress",
-                self.dir.join(name.data()).display()
+                self.dir.join(&name.data())
             );
         }
         Ok(())

@@ -31,7 +31,7 @@ pub struct SnapshotArgs {
 enum SnapshotCommand {
     /// Save a backup of this machine's etcd, or of the first healthy endpoint, and verify it.
     Save(save::Save),
-    /// List the backups in a directory, oldest first.
+    /// List the backups in a directory or a bucket, oldest first.
     List(list::List),
     /// Verify the integrity of backups or snapshots. Exits with 1 if any is damaged.
     ///

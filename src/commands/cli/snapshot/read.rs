@@ -1,26 +1,50 @@
-//! Opens backup files, and shows the progress of reading them.
+//! Unpacks backups, and shows the progress of reading them.
 
+use std::io::Read as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_operator_backup::{Manifest, Progress, Stage, Transfer, manifest_beside};
+use etcd_operator_backup::{Address, DiskReserve, Identities, Location, Progress, Stage, Transfer};
 use etcd_operator_client::clock;
+use etcd_operator_command::moment::To;
 use etcd_operator_command::output::{size, style};
 use etcd_operator_etcd::db::Db;
 use indicatif::{ProgressBar, ProgressDrawTarget};
-use tokio::fs::File;
 
 use super::error::SnapshotError;
 
+/// How files that zstd, gzip and age have written begin.
+const PACKED: [[u8; 2]; 3] = [[0x28, 0xb5], [0x1f, 0x8b], *b"ag"];
 const REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Opens a backup, and returns it with its size and with the manifest beside it, if there is one.
-pub(super) async fn open(path: &Path) -> Result<(File, u64, Option<Manifest>), SnapshotError> {
-    let file = File::open(path).await.map_err(SnapshotError::file(path))?;
-    let size = file.metadata().await.map_err(SnapshotError::file(path))?.len();
-    Ok((file, size, manifest_beside(path)?))
+/// Writes the plain snapshot of a file, or of a moment of a directory. Returns the size and the digest
+/// of its database.
+pub(super) async fn write_snapshot(
+    backup: &Location,
+    to: &To,
+    keys: Identities,
+    out: &Path,
+    reserve: &DiskReserve,
+) -> Result<(u64, String), SnapshotError> {
+    if let Some(store) = to.directory(backup)? {
+        let extracted = to.extract(store, keys, out, reserve).await?;
+        return Ok((extracted.db_bytes, extracted.db_sha256));
+    }
+    let verified =
+        with_bar("read", async |progress| backup.make_plain(&keys, out, reserve, progress).await);
+    Ok(verified.await.map(|snapshot| (snapshot.db_bytes, snapshot.db_sha256))?)
+}
+
+/// The path, if the address is a file of this machine that is neither compressed nor encrypted, and so
+/// can be read in place. A pipe is none, because it can be read only once.
+pub(super) fn plain_file(address: &Address) -> Result<Option<&Path>, SnapshotError> {
+    let Some(path) = address.path().filter(|path| path.is_file()) else { return Ok(None) };
+    let mut magic = Vec::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(2).read_to_end(&mut magic));
+    read.map_err(SnapshotError::file(path))?;
+    Ok(PACKED.iter().all(|packed| *packed != *magic).then_some(path))
 }
 
 /// Checks the tree of a plain snapshot. Its digest shows only that it is what was saved.

@@ -4,21 +4,24 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use etcd_operator_backup::{DiskReserve, Expected, SpaceCheck as _, counted, unpack};
+use etcd_operator_backup::{Address, DiskReserve, SpaceCheck as _};
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::{errln, outln, size};
 use etcd_operator_etcd::db::{Db, DbError};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::SnapshotError;
-use super::read::{open, parent, walk, with_bar};
+use super::read::{parent, walk, write_snapshot};
 
 #[derive(Args)]
 pub(super) struct Restore {
-    /// The backup (`.db.zst`), a snapshot (plain or gzipped), or the directory of a continuous backup.
-    backup: PathBuf,
+    /// The backup (`.db.zst`), a snapshot (plain or gzipped), or the directory of a continuous backup:
+    /// a path, or a URL such as s3://BUCKET/PREFIX.
+    #[arg(value_parser = AddressParser)]
+    backup: Address,
     /// The data directory to create. It must not exist, and its disk needs twice the size of the
     /// database.
     data_dir: PathBuf,
@@ -26,6 +29,8 @@ pub(super) struct Restore {
     to: To,
     #[command(flatten)]
     identity: IdentityFlag,
+    #[command(flatten)]
+    bucket_ca: BucketCaFlag,
     /// The etcdutl binary, of the same version as the etcd that will run.
     #[arg(long, default_value = "etcdutl", value_name = "PROGRAM")]
     etcdutl: PathBuf,
@@ -57,8 +62,10 @@ impl Restore {
         let snapshot = work.path().join("snapshot.db");
         let data = work.path().join("data");
         let reserve = DiskReserve::new(dir.to_owned(), 1);
-        let (bytes, sha256) = self.unpack(&snapshot, &reserve).await?;
-        walk(&snapshot, &self.backup.display().to_string())?;
+        let backup = self.bucket_ca.open(&self.backup).await?;
+        let (bytes, sha256) =
+            write_snapshot(&backup, &self.to, self.identity.keys(), &snapshot, &reserve).await?;
+        walk(&snapshot, &backup.to_string())?;
         // etcdutl makes a second copy of the database.
         reserve.check(bytes)?;
         let has_alarm = has_alarm(&snapshot);
@@ -82,36 +89,6 @@ impl Restore {
             );
         }
         Ok(())
-    }
-
-    /// Returns the size and the digest of the database.
-    async fn unpack(
-        &self,
-        snapshot: &Path,
-        reserve: &DiskReserve,
-    ) -> Result<(u64, String), SnapshotError> {
-        if self.to.applies_to(&self.backup)? {
-            let extracted =
-                self.to.extract(&self.backup, self.identity.keys(), snapshot, reserve).await?;
-            return Ok((extracted.db_bytes, extracted.db_sha256));
-        }
-        let mut out =
-            tokio::fs::File::create_new(snapshot).await.map_err(SnapshotError::file(snapshot))?;
-        let (file, length, manifest) = open(&self.backup).await?;
-        let name = self.backup.display().to_string();
-        let expected = manifest.map(Expected::from);
-        let verified = with_bar("read", async |progress| {
-            unpack(
-                counted(file, length, progress),
-                &name,
-                expected,
-                &self.identity.keys(),
-                &mut out,
-                reserve,
-            )
-            .await
-        });
-        Ok(verified.await.map(|snapshot| (snapshot.db_bytes, snapshot.db_sha256))?)
     }
 
     async fn run_etcdutl(&self, snapshot: &Path, data: &Path) -> Result<(), SnapshotError> {

@@ -1,9 +1,7 @@
 //! Prints backups as a table or as JSON.
 
-use std::path::Path;
-
 use etcd_operator_backup::history::Damage;
-use etcd_operator_backup::{Backup, Manifest, Verified};
+use etcd_operator_backup::{Address, Backup, Manifest, Verified};
 use etcd_operator_command::output::{Format, Output, errln, outln, size, table};
 use serde_json::{Value, json};
 
@@ -21,23 +19,18 @@ pub(super) struct Row {
 
 impl Row {
     /// A backup in `dir`, as its manifest describes it.
-    pub(super) fn of_backup(dir: &Path, backup: &Backup) -> Self {
-        Self::of_manifest(&dir.join(backup.name.data()), &backup.manifest)
+    pub(super) fn of_backup(dir: &Address, backup: &Backup) -> Self {
+        Self::of_manifest(&dir.join(&backup.name.data()), &backup.manifest)
     }
 
-    pub(super) fn of_manifest(file: &Path, manifest: &Manifest) -> Self {
+    pub(super) fn of_manifest(file: &Address, manifest: &Manifest) -> Self {
         let verified = Verified {
             bytes: manifest.bytes,
             sha256: manifest.sha256.clone(),
             db_bytes: manifest.db_bytes,
             db_sha256: manifest.db_sha256.clone(),
         };
-        Self {
-            file: file.display().to_string(),
-            verified,
-            manifest: Some(manifest.clone()),
-            keys: None,
-        }
+        Self { file: file.to_string(), verified, manifest: Some(manifest.clone()), keys: None }
     }
 }
 

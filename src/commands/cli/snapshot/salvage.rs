@@ -6,8 +6,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use etcd_operator_backup::Address;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::links::DAMAGED_DATA;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::output::{Format, Output, errln, outln, printable};
 use etcd_operator_plan::sources::{History, Kind, Loss, Others};
 use etcd_operator_recover::sources::{Evaluated, Offer, Sources, evaluate};
@@ -33,13 +35,15 @@ pub(super) struct Salvage {
     out: PathBuf,
     /// A backup of the same cluster, or the directory of a continuous one. If the log reaches back to
     /// it, no page of the damaged database is needed. It is not used if it is of another history.
-    #[arg(long, value_name = "FILE|DIR")]
-    backup: Option<PathBuf>,
+    #[arg(long, value_name = "FILE|DIR|URL", value_parser = AddressParser)]
+    backup: Option<Address>,
     /// etcd's --wal-dir, if it has one.
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     #[command(flatten)]
     identity: IdentityFlag,
+    #[command(flatten)]
+    bucket_ca: BucketCaFlag,
     #[command(flatten)]
     format: Format,
 }
@@ -60,6 +64,7 @@ impl Salvage {
             files: &input,
             backups: self.backup.as_slice(),
             keys: self.identity.keys(),
+            bucket_ca: self.bucket_ca.file(),
             work_dir: parent(&self.out),
         };
         let sources = evaluate(&offer).await.map_err(Box::new)?;
@@ -107,7 +112,7 @@ impl Salvage {
 
     fn print_unused_backups(&self, sources: &Sources) {
         let mut args = vec![self.out.with_extension("backup.db").display().to_string()];
-        args.extend(self.identity.flag());
+        args.extend(self.identity.flag().into_iter().chain(self.bucket_ca.flag()));
         for backup in sources.describe_unused_backups("snapshot get", &args) {
             errln!("{backup}");
         }

@@ -9,10 +9,12 @@ use etcd_operator_backup::history::{
     Budget, Cap, Notice, RECORDING_DELAY, Recorder, Source, State,
 };
 use etcd_operator_backup::{
-    Backup, DiskReserve, Error, FailureReason, MANUAL_RUN, Request, Store, take,
+    Address, Backup, DiskReserve, Error, FailureReason, MANUAL_RUN, NoLimit, Request, SpaceCheck,
+    Store, take,
 };
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::output::{Format, errln};
 use etcd_operator_doctor::Access;
 use etcd_operator_etcd::client::CALL_TIMEOUT;
@@ -31,8 +33,10 @@ const TIMEOUT: Duration = Duration::from_secs(86_400);
 
 #[derive(Args)]
 pub(super) struct Save {
-    /// An existing directory to write to.
-    dir: PathBuf,
+    /// An existing directory to write to, or a URL such as s3://BUCKET/PREFIX. Credentials come from
+    /// the environment, as for the cloud's own tools.
+    #[arg(value_parser = AddressParser)]
+    dir: Address,
     /// Directory at which the machine's file system is mounted, such as /host in `kubectl debug`.
     #[arg(long, default_value = "/", value_name = "DIR")]
     root: PathBuf,
@@ -52,6 +56,8 @@ pub(super) struct Save {
     #[arg(long, short = 'r', value_name = "KEY")]
     recipient: Vec<String>,
     #[command(flatten)]
+    bucket_ca: BucketCaFlag,
+    #[command(flatten)]
     format: Format,
     #[command(flatten)]
     etcdctl: EtcdctlFlags,
@@ -60,10 +66,7 @@ pub(super) struct Save {
 impl Save {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
         let access = self.access().await?;
-        if !self.dir.is_dir() {
-            return Err(SnapshotError::NoDirectory(self.dir.clone()));
-        }
-        let store = Store::directory(&self.dir)?;
+        let store = self.bucket_ca.open_directory(&self.dir)?;
         let request = Request {
             backup: String::new(),
             id: unique_id(MANUAL_RUN),
@@ -75,16 +78,21 @@ impl Save {
             operator_version: env!("CARGO_PKG_VERSION").to_owned(),
             recipients: self.recipient.clone(),
         };
-        let reserve = DiskReserve::new(self.dir.clone(), 1);
+        let reserve = self.dir.path().map(|dir| DiskReserve::new(dir.to_owned(), 1));
         if let Some(seconds) = self.continuous {
             let request = &Request { backup: "continuous".into(), id: "auto".into(), ..request };
+            let store = store.newest_only();
             return self.record(&store, reserve, request, Duration::from_secs(seconds)).await;
         }
+        let space: &dyn SpaceCheck = match &reserve {
+            Some(reserve) => reserve,
+            None => &NoLimit,
+        };
         let mut failures = Vec::new();
         for url in &access.endpoints {
             let taken = with_bar("read from etcd", async |progress| {
                 let client = access.connect(url).await?;
-                take(&client, &store, &reserve, &request, clock::now(), progress).await
+                take(&client, &store, space, &request, clock::now(), progress).await
             });
             match taken.await {
                 Ok(backup) => {
@@ -115,7 +123,7 @@ impl Save {
     async fn record(
         &self,
         store: &Store,
-        reserve: DiskReserve,
+        reserve: Option<DiskReserve>,
         request: &Request,
         window: Duration,
     ) -> Result<(), SnapshotError> {
@@ -130,7 +138,7 @@ impl Save {
         };
         // The disk may be dedicated to this backup, so only its free space limits the backup's
         // size.
-        let state = &State::new(Some(Budget::new(Cap::Bytes(u64::MAX), reserve)));
+        let state = &State::new(reserve.map(|reserve| Budget::new(Cap::Bytes(u64::MAX), reserve)));
         let is_standby = &|| false;
         let clock = clock::now;
         let recorder =
@@ -181,7 +189,7 @@ impl Save {
         let Some(Backup { manifest, .. }) = store.list().await?.backups.pop() else {
             return Ok(());
         };
-        let dir = self.dir.display();
+        let dir = &self.dir;
         let stored = manifest.cluster_id;
         let statuses = join_all(members.iter().map(|etcd| etcd.status(CALL_TIMEOUT))).await;
         let mut ids = statuses.into_iter().flatten().map(|status| status.cluster_id.to_string());

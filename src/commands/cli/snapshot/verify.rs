@@ -1,17 +1,17 @@
 //! `snapshot verify`: checks the integrity of backups and snapshots.
 
-use std::io::Read as _;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_backup::history::{Catalog, check_joints};
 use etcd_operator_backup::{
-    DiskReserve, Error, Expected, Identities, LARGEST_SNAPSHOT, SpaceCheck as _, Store, counted,
-    digest, unpack, verify_up_to,
+    Address, DiskReserve, Error, Expected, Identities, LARGEST_SNAPSHOT, Location, SpaceCheck as _,
+    Store, Stored, counted, digest, unpack, verify_up_to,
 };
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::warn;
 use etcd_operator_command::output::{Format, errln};
 use tokio::io::AsyncWriteExt as _;
@@ -19,22 +19,31 @@ use tokio::io::AsyncWriteExt as _;
 use super::error::SnapshotError;
 use super::get::RESERVE_BYTES;
 use super::keys::KeyCheck;
-use super::read::{open, walk, with_bar};
+use super::read::{plain_file, walk, with_bar};
 use super::rows::{NO_BACKUPS, Row, print, print_damage};
-use super::usage::PACKED;
 
 #[derive(Args)]
 pub(super) struct Verify {
-    /// Backups (`.db.zst`), snapshots (plain or gzipped), or directories of backups.
-    #[arg(required = true, value_name = "PATH")]
-    paths: Vec<PathBuf>,
+    /// Backups (`.db.zst`), snapshots (plain or gzipped), or directories of backups: paths, or URLs
+    /// such as s3://BUCKET/PREFIX.
+    #[arg(required = true, value_name = "PATH", value_parser = AddressParser)]
+    paths: Vec<Address>,
     /// Directory in which a compressed backup is unpacked, to check its database.
     #[arg(long, env = "TMPDIR", default_value = "/var/tmp", value_name = "DIR")]
     temp_dir: PathBuf,
     #[command(flatten)]
     identity: IdentityFlag,
     #[command(flatten)]
+    bucket_ca: BucketCaFlag,
+    #[command(flatten)]
     format: Format,
+}
+
+/// How a file came to be verified.
+#[derive(PartialEq, Eq)]
+enum Origin {
+    Named,
+    Listed,
 }
 
 impl Verify {
@@ -52,34 +61,35 @@ impl Verify {
         let mut key_check = KeyCheck::new(keys);
         let mut all_intact = true;
         for path in &self.paths {
-            if !path.is_dir() {
-                files.push((path.clone(), None));
+            let location = self.bucket_ca.open(path).await?;
+            let Some(store) = location.directory() else {
+                files.push((location, Origin::Named));
                 continue;
-            }
-            let store = Store::directory(path)?.with_keys(keys.clone());
+            };
+            let store = store.clone().with_keys(keys.clone());
             all_intact &= verify_history(&store, &self.temp_dir).await?;
             key_check.directory(&store, &self.temp_dir).await?;
             let listing = store.list().await?;
             if listing.backups.is_empty() {
-                errln!("{}: {NO_BACKUPS}", path.display());
+                errln!("{path}: {NO_BACKUPS}");
                 all_intact = false;
             }
-            files.extend(listing.backups.iter().map(|backup| {
-                (path.join(backup.name.data()), Some(path.join(backup.name.manifest())))
-            }));
+            let listed = listing.backups.iter().map(|backup| location.backup(&backup.name));
+            files.extend(listed.map(|file| (file, Origin::Listed)));
             for (_, error) in listing.damaged {
                 errln!("{error}");
                 all_intact = false;
             }
         }
         let mut rows = Vec::new();
-        for (file, listed_manifest) in files {
+        for (file, origin) in files {
             match verify_file(&file, keys, &self.temp_dir, &mut key_check).await {
                 Ok(row) => rows.push(row),
                 // It was pruned since the listing.
-                Err(_) if listed_manifest.as_ref().is_some_and(|manifest| !manifest.exists()) => {}
+                Err(_) if origin == Origin::Listed && matches!(file.manifest().await, Ok(None)) => {
+                }
                 Err(error) => {
-                    errln!("{}: {error}", file.display());
+                    errln!("{file}: {error}");
                     all_intact = false;
                 }
             }
@@ -126,12 +136,12 @@ async fn failed_joints(store: &Store, temp_dir: &Path) -> Result<Vec<String>, Er
 
 /// Reads a file to its end, and compares it with the manifest beside it if there is one.
 async fn verify_file(
-    path: &Path,
+    location: &Location,
     keys: &Identities,
     temp_dir: &Path,
     key_check: &mut KeyCheck<'_>,
 ) -> Result<Row, SnapshotError> {
-    let (file, size, manifest) = open(path).await?;
+    let Stored { data: file, bytes: size, manifest } = location.read().await?;
     if let Some(manifest) = manifest.as_ref().filter(|manifest| !manifest.recipients.is_empty()) {
         if keys.is_empty() {
             let read =
@@ -139,27 +149,18 @@ async fn verify_file(
             if read.await? != (manifest.bytes, manifest.sha256.clone()) {
                 return Err(SnapshotError::ManifestMismatch);
             }
-            errln!(
-                "{}: matches its manifest; to decrypt it too, pass --identity FILE",
-                path.display()
-            );
-            return Ok(Row::of_manifest(path, manifest));
+            errln!("{location}: matches its manifest; to decrypt it too, pass --identity FILE");
+            return Ok(Row::of_manifest(location.address(), manifest));
         }
         keys.check(&manifest.recipients)?;
     }
     let limit = manifest.as_ref().map_or(LARGEST_SNAPSHOT, |manifest| manifest.db_bytes);
-    let name = path.display().to_string();
-    let mut magic = Vec::new();
-    // A pipe can be read only once.
-    if path.is_file() {
-        let read = std::fs::File::open(path).and_then(|file| file.take(2).read_to_end(&mut magic));
-        read.map_err(SnapshotError::file(path))?;
-    }
-    let is_plain = path.is_file() && PACKED.iter().all(|packed| *packed != *magic);
+    let name = location.to_string();
+    let plain_file = plain_file(location.address())?;
     let reserve = DiskReserve { dir: temp_dir.to_owned(), percent: 0, bytes: RESERVE_BYTES };
     let known = manifest.as_ref().map_or(size, |manifest| manifest.db_bytes);
-    let scratch =
-        (!is_plain && reserve.check(known).is_ok()).then(|| tempfile::tempfile_in(temp_dir));
+    let scratch = (plain_file.is_none() && reserve.check(known).is_ok())
+        .then(|| tempfile::tempfile_in(temp_dir));
     let mut scratch = scratch.and_then(Result::ok).map(tokio::fs::File::from);
     let verified = with_bar("read", async |progress| -> Result<_, SnapshotError> {
         let stored = counted(file, size, progress);
@@ -180,7 +181,7 @@ async fn verify_file(
     }
     let plain = match &scratch {
         Some(file) => Some(PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))),
-        None => is_plain.then(|| path.to_owned()),
+        None => plain_file.map(Path::to_owned),
     };
     match &plain {
         Some(plain) => walk(plain, "it")?,
@@ -191,7 +192,7 @@ async fn verify_file(
         ),
     }
     let fit = match &manifest {
-        Some(manifest) => key_check.backup(path, manifest, plain.as_deref()).await?,
+        Some(manifest) => key_check.backup(location, manifest, plain.as_deref()).await?,
         None => None,
     };
     Ok(Row { file: name, verified, manifest, keys: fit })

@@ -346,7 +346,7 @@ impl Observed {
 /// changes, which have no EtcdBackup.
 fn reported_backups(member: &EtcdMember) -> impl Iterator<Item = Backup> {
     member.status.iter().flat_map(|status| &status.backups).filter_map(|report| {
-        let copy = Copy { node: member.spec.node_name.clone(), taken: report.taken.clone()? };
+        let copy = Copy::on_node(member.spec.node_name.clone(), report.taken.clone()?);
         Some(Backup {
             name: report.name.clone(),
             time: copy.taken.time.clone(),

@@ -13,6 +13,7 @@ use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_client::stores::service_of;
 use etcd_operator_command::links::BACKUP;
 use etcd_operator_command::mode::Mode;
+use etcd_operator_command::output::quote;
 use etcd_operator_types::{Timestamp, url};
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -110,7 +111,10 @@ impl Evidence<'_> {
             Answer::No => "no".to_owned(),
             Answer::Unknown => "unknown".to_owned(),
             Answer::Partly => format!("partly, up to {age} ago"),
-            Answer::Yes => format!("yes, up to {age} ago, from {}", bucket.url()),
+            Answer::Yes => {
+                let address = backup.bucket_address().unwrap_or_default();
+                format!("yes, up to {age} ago, from {}", quote(&address))
+            }
         };
         if answer == Answer::Yes && self.cluster.spec.backup_encryption.is_some() {
             message += " with your private key";
@@ -134,7 +138,7 @@ impl Evidence<'_> {
         let location = bucket.url();
         let mut moments = Vec::new();
         for copy in &status.newest {
-            if copy.taken.path.rsplit_once('/').is_some_and(|(dir, _)| dir == location) {
+            if copy.is_in(&location) {
                 moments.extend(Timestamp::parse(&copy.taken.time));
             }
         }

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use etcd_operator_backup::Address;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_plan::sources::Consent;
 
 /// The promise that the other members stay off.
@@ -39,12 +41,14 @@ impl ComparisonFlags {
 /// What a salvage may use, and what it may yield.
 #[derive(Args)]
 pub(super) struct SalvageFlags {
-    /// A backup, or the directory of a continuous one, in addition to those on this node; repeat
-    /// for each.
-    #[arg(long = "backup", value_name = "FILE|DIR")]
-    pub(super) backups: Vec<PathBuf>,
+    /// A backup, or the directory of a continuous one, in addition to those on this node: a path,
+    /// or a URL such as s3://BUCKET/PREFIX. Repeat for each.
+    #[arg(long = "backup", value_name = "FILE|DIR|URL", value_parser = AddressParser)]
+    pub(super) backups: Vec<Address>,
     #[command(flatten)]
     pub(super) identity: IdentityFlag,
+    #[command(flatten)]
+    pub(super) bucket_ca: BucketCaFlag,
     /// Continue although the result is partial.
     #[arg(long)]
     accept_partial: bool,

@@ -35,7 +35,8 @@ impl FromSalvage {
         rebuild.compare_with(&comparison.reports)?;
         // A salvage may take minutes, so this refusal comes first.
         check_others_gone(&paths, &report, &others.gone).await?;
-        rebuild.offer_salvage_and_backups(&salvage.backups, &salvage.identity, &target).await?;
+        let SalvageFlags { backups, identity, bucket_ca, .. } = &salvage;
+        rebuild.offer_salvage_and_backups(backups, identity, bucket_ca, &target).await?;
         let consent = Vec::from_iter(comparison.consent().into_iter().chain(salvage.consent()));
         rebuild.finish_with_flags(&consent, &others.gone).await
     }

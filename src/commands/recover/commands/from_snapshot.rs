@@ -2,16 +2,13 @@
 //! Naming it counts as consent to lose newer writes, and to use it even if it is of another
 //! history.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use clap::Args;
-use etcd_operator_backup::{
-    DiskReserve, SpaceCheck, SpaceError, fetch, make_plain, manifest_beside, write_plain,
-};
+use etcd_operator_backup::{Address, DiskReserve, Location, Progress, SpaceCheck, SpaceError};
 use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::AddressParser;
 use etcd_operator_command::moment::To;
 use etcd_operator_command::output::outln;
 use etcd_operator_etcd::db::Db;
@@ -29,16 +26,16 @@ use crate::target::Target;
 
 #[derive(Args)]
 pub(super) struct FromSnapshot {
-    /// The backup (`.db.zst`) or plain snapshot (`.db`): a file, or an HTTPS URL that needs no
-    /// credentials, such as a presigned URL. Or the directory of a continuous backup.
-    #[arg(value_name = "FILE|DIR|URL")]
-    snapshot: Location,
+    /// The backup (`.db.zst`), a plain snapshot (`.db`), or the directory of a continuous backup: a
+    /// path, a URL such as s3://BUCKET/PREFIX, or a presigned HTTPS URL.
+    #[arg(value_name = "FILE|DIR|URL", value_parser = AddressParser)]
+    snapshot: Address,
     #[command(flatten)]
     to: To,
     #[command(flatten)]
     identity: IdentityFlag,
     /// CA certificates for the URL's server, in PEM format. Default: the public CAs.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "bucket-ca", value_name = "FILE")]
     url_ca: Option<PathBuf>,
     #[command(flatten)]
     target: Target,
@@ -63,33 +60,21 @@ impl FromSnapshot {
                 own.last_index
             );
         }
-        outln!("{}: {}", self.snapshot, self.describe_loss().await?);
-        check_space(&paths, self.snapshot.known_size()?)?;
-        let source = self.evaluate(&paths, rebuild.sources.new_file("backup.db")).await?;
+        let backup = Location::open(&self.snapshot, self.url_ca.as_deref()).await?;
+        outln!("{backup}: {}", self.describe_loss(&backup).await?);
+        check_space(&paths, known_size(&self.snapshot)?)?;
+        let source = self.evaluate(&backup, &paths, rebuild.sources.new_file("backup.db")).await?;
         rebuild.sources.add(source);
         rebuild.finish_with_flags(&[Consent::NamedBackup], &self.others.gone).await
     }
 
-    /// The directory, if the backup is a continuous one.
-    fn history(&self) -> Result<Option<&Path>, RecoverError> {
-        let path = match &self.snapshot {
-            Location::File(path) => path,
-            Location::Url(_) => Path::new("a URL"),
-        };
-        Ok(self.to.applies_to(path).map_err(RecoverError::History)?.then_some(path))
-    }
-
     /// Says which writes a recovery from this backup loses.
-    async fn describe_loss(&self) -> Result<String, RecoverError> {
-        if let Some(dir) = self.history()? {
-            let moment = self.to.describe(dir).await.map_err(RecoverError::History)?;
+    async fn describe_loss(&self, backup: &Location) -> Result<String, RecoverError> {
+        if let Some(store) = self.to.directory(backup)? {
+            let moment = self.to.describe(store).await?;
             return Ok(format!("as of {moment}; all later writes will be lost"));
         }
-        let manifest = match &self.snapshot {
-            Location::File(file) => manifest_beside(file)?,
-            Location::Url(_) => None,
-        };
-        Ok(match manifest {
+        Ok(match backup.manifest().await? {
             Some(manifest) => format!(
                 "taken at {} (revision {}); all later writes will be lost",
                 manifest.taken, manifest.revision
@@ -99,38 +84,42 @@ impl FromSnapshot {
     }
 
     /// Unpacks the backup into the plain snapshot `out`, and verifies it.
-    async fn evaluate(&self, paths: &Paths, out: PathBuf) -> Result<Evaluated, RecoverError> {
-        let name = self.snapshot.to_string();
+    async fn evaluate(
+        &self,
+        backup: &Location,
+        paths: &Paths,
+        out: PathBuf,
+    ) -> Result<Evaluated, RecoverError> {
+        let name = backup.to_string();
         outln!("reading {name} ...");
-        let bytes = self.unpack(paths, &out).await?;
+        let bytes = self.unpack(backup, paths, &out).await?;
         verify_snapshot(&out, &name)?;
         outln!("verified a snapshot of {bytes} bytes");
         let revision = Db::open(&out).and_then(|mut db| db.revision()).unwrap_or(0);
         let source = Evaluated::new(name, Kind::Backup, Condition::Verified, revision);
-        Ok(Evaluated { snapshot: Some(out), ..source })
+        Ok(Evaluated { snapshot: Some(out), backup: Some(backup.address().clone()), ..source })
     }
 
     /// Returns the size of the snapshot.
-    async fn unpack(&self, paths: &Paths, out: &Path) -> Result<u64, RecoverError> {
+    async fn unpack(
+        &self,
+        backup: &Location,
+        paths: &Paths,
+        out: &Path,
+    ) -> Result<u64, RecoverError> {
         let keys = self.identity.keys();
-        if let Some(dir) = self.history()? {
+        if let Some(store) = self.to.directory(backup)? {
             let space = DiskReserve { dir: paths.recovery(), percent: 0, bytes: LOG_RESERVE };
-            let extracted = self.to.extract(dir, keys, out, &space).await;
-            return Ok(extracted.map_err(RecoverError::History)?.db_bytes);
+            return Ok(self.to.extract(store, keys, out, &space).await?.db_bytes);
         }
-        let space = DataDisk(paths);
-        match &self.snapshot {
-            Location::File(file) => Ok(make_plain(file, &keys, out, &space).await?.db_bytes),
-            Location::Url(url) => {
-                let read = |ca: &Path| std::fs::read(ca).map_err(RecoverError::file(ca));
-                let ca = self.url_ca.as_deref().map(read).transpose()?;
-                let body = fetch(url, ca.as_deref(), None).await.map_err(RecoverError::Download)?;
-                Ok(write_plain(body, &self.snapshot.to_string(), None, &keys, out, &space)
-                    .await?
-                    .db_bytes)
-            }
-        }
+        Ok(backup.make_plain(&keys, out, &DataDisk(paths), &Progress::default()).await?.db_bytes)
     }
+}
+
+/// The size in bytes, or 0 if it is not known before the download.
+fn known_size(backup: &Address) -> Result<u64, RecoverError> {
+    let Some(path) = backup.path() else { return Ok(0) };
+    Ok(path.metadata().map_err(RecoverError::file(path))?.len())
 }
 
 /// Watches the free space while a backup of unknown size is unpacked.
@@ -139,70 +128,5 @@ struct DataDisk<'p>(&'p Paths);
 impl SpaceCheck for DataDisk<'_> {
     fn check(&self, bytes: u64) -> Result<(), SpaceError> {
         check_space(self.0, bytes).map_err(SpaceError::other)
-    }
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error(
-    "{0}:// is not supported; use a presigned https URL (aws s3 presign), or copy the backup to \
-     this node"
-)]
-struct UnsupportedScheme(String);
-
-/// Where a backup is stored.
-#[derive(Clone)]
-enum Location {
-    File(PathBuf),
-    Url(String),
-}
-
-impl FromStr for Location {
-    type Err = UnsupportedScheme;
-
-    fn from_str(text: &str) -> Result<Self, Self::Err> {
-        match text.split_once("://") {
-            None => Ok(Self::File(text.into())),
-            Some(("https", _)) => Ok(Self::Url(text.to_owned())),
-            Some((scheme, _)) => Err(UnsupportedScheme(scheme.to_owned())),
-        }
-    }
-}
-
-/// Omits the query string, which holds the signature.
-impl fmt::Display for Location {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::File(file) => write!(f, "{}", file.display()),
-            Self::Url(url) => f.write_str(url.split(['?', '#']).next().unwrap_or_default()),
-        }
-    }
-}
-
-impl Location {
-    /// The size in bytes, or 0 if it is not known before the download.
-    fn known_size(&self) -> Result<u64, RecoverError> {
-        match self {
-            Self::File(file) => {
-                Ok(std::fs::metadata(file).map_err(RecoverError::file(file))?.len())
-            }
-            Self::Url(_) => Ok(0),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_url_is_shown_without_its_signature_and_only_https_is_accepted() {
-        let url =
-            Location::from_str("https://store.example/b/x.db.zst?X-Amz-Signature=secret").unwrap();
-        assert_eq!(url.to_string(), "https://store.example/b/x.db.zst");
-        assert!(matches!(Location::from_str("backups/x.db.zst"), Ok(Location::File(_))));
-        for bad in ["http://store.example/x.db.zst", "s3://bucket/x.db.zst"] {
-            let Err(why) = Location::from_str(bad) else { panic!("{bad}") };
-            assert!(why.to_string().contains("presigned https URL"), "{why}");
-        }
     }
 }

@@ -144,7 +144,8 @@ impl Run<'_> {
         rebuild.compare_with(&comparison.reports)?;
         rebuild.offer_member();
         rebuild.withdraw_member_if_tried();
-        rebuild.offer_salvage_and_backups(&salvage.backups, &salvage.identity, target).await?;
+        let SalvageFlags { backups, identity, bucket_ca, .. } = salvage;
+        rebuild.offer_salvage_and_backups(backups, identity, bucket_ca, target).await?;
         self.outcome.add_sources(&rebuild.sources);
 
         let proposal = rebuild.propose()?;

@@ -5,9 +5,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use etcd_operator_backup::Address;
 use etcd_operator_backup::history::{Moment, MomentError};
 use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
+use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{Format, Output};
 use etcd_operator_types::url;
@@ -35,14 +37,15 @@ pub struct RebuildArgs {
     /// The backup: a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or
     /// abs://ACCOUNT/CONTAINER/PREFIX. Credentials come from the environment, as for the cloud's
     /// own tools
-    pub(super) source: String,
+    #[arg(value_parser = AddressParser)]
+    pub(super) source: Address,
     #[command(flatten)]
     pub(super) identity: IdentityFlag,
     /// The moment: a revision, a local time such as 10:40, an RFC 3339 time, or an age such as 15m
     /// [default: the last one]
     #[arg(long, value_name = "MOMENT", value_parser = parse_named_moment)]
     pub(super) to: Option<NamedMoment>,
-    /// Check everything and show the plan, but change nothing
+    /// Check everything and show the plan, but change nothing. The cluster may still be running
     #[arg(long)]
     pub(super) dry_run: bool,
     /// Do not ask for confirmation
@@ -58,9 +61,8 @@ pub struct RebuildArgs {
     /// was lost earlier
     #[arg(long)]
     pub(super) accept_key_mismatch: bool,
-    /// The CA that signs the object store's certificate [default: $AWS_CA_BUNDLE, or the public CAs]
-    #[arg(long, value_name = "FILE")]
-    pub(super) bucket_ca: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) bucket_ca: BucketCaFlag,
     /// How long each step may wait, in seconds
     #[arg(long, value_name = "SECONDS", default_value_t = 900)]
     timeout: u64,
@@ -118,7 +120,7 @@ impl RebuildArgs {
     /// The arguments that a later run cannot change, by their names.
     pub(super) fn binding(&self) -> Value {
         json!({
-            "SOURCE": self.source.trim_end_matches('/'),
+            "SOURCE": self.source.to_string().trim_end_matches('/'),
             "--to": self.to.as_ref().map(|to| &to.text),
             "--config": self.config.as_ref().map(|file| std::fs::read_to_string(file).ok()),
             "--node-name": self.node_name,

@@ -3,7 +3,7 @@
 //!
 //! | Step | Modules |
 //! |---|---|
-//! | Read the backup | `location`, `source`, `keys`, and `objects` with `stored` |
+//! | Read the backup | `source`, `keys`, and `objects` with `stored` |
 //! | Check and plan, which changes nothing | `machine`, `old_machines`, and `kubeadm` or `boot` |
 //! | Write the keys and etcd's data | `etcd_data`, `journal` |
 //! | Start an adopted cluster | `kubeadm` |
@@ -15,7 +15,6 @@ mod etcd_data;
 mod journal;
 mod keys;
 mod kubeadm;
-mod location;
 mod machine;
 mod objects;
 mod old_machines;
@@ -35,7 +34,7 @@ use etcd_operator_plan::sources::{Choice, Consent};
 use futures::channel::oneshot;
 
 pub use self::args::RebuildArgs;
-use self::error::{RebuildError, Result, failed, refuse};
+use self::error::{RebuildError, Result, SINGLE_SNAPSHOT, failed, refuse};
 use self::journal::Journal;
 use self::kubeadm::{NewNode, Step};
 use self::machine::Machine;
@@ -98,7 +97,11 @@ async fn rebuild(args: &RebuildArgs) -> Result<Report> {
 
 async fn check(args: &RebuildArgs, machine: &Machine) -> Result<Checked> {
     machine.check_blank()?;
-    let store = location::open(&args.source, args.bucket_ca.as_deref())?;
+    let store =
+        args.bucket_ca.open_directory(&args.source).map_err(|error| match args.source.path() {
+            Some(_) => failed(format!("SOURCE: {error}. {SINGLE_SNAPSHOT}")),
+            None => error.into(),
+        })?;
     args.console().say(format!("Reading {}", args.source));
     let moment = args.to.as_ref().map_or(Moment::Latest, |to| to.moment);
     let work_dir = machine.work_dir();
@@ -120,7 +123,15 @@ async fn check(args: &RebuildArgs, machine: &Machine) -> Result<Checked> {
     machine.check_no_data(&plan.member.data_dir)?;
     machine.check_no_other_keys(&keys)?;
     machine.check_space(&data.snapshot, &plan.member.data_dir)?;
-    old_machines::check_gone(&data.snapshot, &plan.old_api).await?;
+    if let Some(alive) = old_machines::find_alive(&data.snapshot, &plan.old_api).await? {
+        if !args.dry_run {
+            return refuse(format!(
+                "{alive}. A machine that is left may have newer data than the backup, so run \
+                 `etcd-operator recover` there. Otherwise switch it off"
+            ));
+        }
+        plan.report.warnings.push(format!("{alive}. Without --dry-run, that stops the rebuild"));
+    }
     Ok(Checked { data, keys, plan, node })
 }
 

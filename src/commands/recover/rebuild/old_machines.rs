@@ -14,7 +14,7 @@ use etcd_operator_types::url;
 use futures::future::{join, join_all};
 use tokio::net::TcpStream;
 
-use super::error::{Result, refuse};
+use super::error::Result;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -26,21 +26,15 @@ pub(super) struct OldApi {
     pub(super) ca: Vec<u8>,
 }
 
-pub(super) async fn check_gone(snapshot: &Path, api: &OldApi) -> Result<()> {
+/// Describes the old machines that respond, if any does.
+pub(super) async fn find_alive(snapshot: &Path, api: &OldApi) -> Result<Option<String>> {
     let members = Db::open(snapshot)?.members()?;
     let peer_urls = members.iter().flat_map(|member| &member.peer_urls);
     let etcds = join_all(peer_urls.map(|url| probe_member(url)));
     let api_servers = join_all(api.urls.iter().map(|url| probe_api(url, &api.ca)));
     let (etcds, api_servers) = join(etcds, api_servers).await;
     let alive = Vec::from_iter(etcds.into_iter().chain(api_servers).flatten());
-    if alive.is_empty() {
-        return Ok(());
-    }
-    refuse(format!(
-        "the old cluster still responds: {}. A machine that is left may have newer data than the \
-         backup, so run `etcd-operator recover` there. Otherwise switch it off",
-        alive.join(", ")
-    ))
+    Ok((!alive.is_empty()).then(|| format!("the old cluster still responds: {}", alive.join(", "))))
 }
 
 /// A member without a quorum may serve no client, but it always listens for its peers.

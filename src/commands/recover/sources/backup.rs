@@ -1,9 +1,9 @@
 //! Finds the newest states in a backup file or directory, and unpacks them.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use etcd_operator_backup::history::{Catalog, End, Moment, extract_end, extract_intact};
-use etcd_operator_backup::{DiskReserve, Identities, Store, make_plain, manifest_beside};
+use etcd_operator_backup::{Address, DiskReserve, Identities, Location, Manifest, Progress};
 use etcd_operator_etcd::db::Db;
 use etcd_operator_node::disk::LOG_RESERVE;
 use etcd_operator_types::Timestamp;
@@ -12,9 +12,8 @@ use super::verify_snapshot;
 use crate::error::RecoverError;
 
 /// A state in a backup, as its manifest or its catalog describes it. A plain snapshot has neither.
-#[derive(Default)]
 pub(super) struct Backup {
-    pub(super) path: PathBuf,
+    location: Location,
     pub(super) cluster_id: Option<String>,
     pub(super) revision: Option<i64>,
     pub(super) time: Option<Timestamp>,
@@ -36,20 +35,22 @@ impl Backup {
     /// Lists the states to try. A file has one. A directory yields its newest state, and also the
     /// newest state of the member's cluster if the two differ.
     pub(super) async fn list(
-        path: &Path,
+        address: &Address,
+        bucket_ca: Option<&Path>,
         cluster_id: Option<&str>,
     ) -> Result<Vec<Self>, RecoverError> {
-        if !path.is_dir() {
-            return Ok(vec![Self::of_file(path)?]);
-        }
-        let catalog = Catalog::of(&Store::directory(path)?).await?;
+        let location = Location::open(address, bucket_ca).await?;
+        let Some(store) = location.directory() else {
+            return Ok(vec![Self::of_file(location).await?]);
+        };
+        let catalog = Catalog::of(store).await?;
         let ends = catalog.ends();
         let newest_of_cluster =
             ends.iter().position(|end| Some(end.cluster.cluster_id.as_str()) == cluster_id);
         let mut backups = Vec::new();
         for (index, end) in ends.into_iter().enumerate() {
             if index == 0 || Some(index) == newest_of_cluster {
-                backups.push(Self::of_end(path, &catalog, end));
+                backups.push(Self::of_end(&location, &catalog, end));
             }
         }
         if backups.is_empty() { Err(RecoverError::EmptyBackup) } else { Ok(backups) }
@@ -58,18 +59,17 @@ impl Backup {
     /// The last state of the previous window in the same history.
     pub(super) async fn previous(&self) -> Option<Self> {
         let own = self.end.as_ref()?;
-        let store = Store::directory(&self.path).ok()?;
-        let catalog = Catalog::of(&store).await.ok()?;
+        let catalog = Catalog::of(self.location.directory()?).await.ok()?;
         let precedes = |end: &End| {
             end.cluster == own.cluster && end.history == own.history && end.revision < own.revision
         };
         let end = catalog.ends().into_iter().find(precedes)?;
-        Some(Self::of_end(&self.path, &catalog, end))
+        Some(Self::of_end(&self.location, &catalog, end))
     }
 
-    fn of_end(path: &Path, catalog: &Catalog, end: End) -> Self {
+    fn of_end(location: &Location, catalog: &Catalog, end: End) -> Self {
         Self {
-            path: path.to_owned(),
+            location: location.clone(),
             cluster_id: Some(end.cluster.cluster_id.clone()),
             revision: Some(end.revision),
             time: Some(end.time),
@@ -78,14 +78,20 @@ impl Backup {
         }
     }
 
-    fn of_file(path: &Path) -> Result<Self, RecoverError> {
-        let mut backup = Self { path: path.to_owned(), ..Self::default() };
-        if let Some(manifest) = manifest_beside(path)? {
-            backup.time = Some(manifest.reached());
-            backup.cluster_id = Some(manifest.cluster_id);
-            backup.revision = Some(manifest.revision);
-        }
-        Ok(backup)
+    async fn of_file(location: Location) -> Result<Self, RecoverError> {
+        let manifest = location.manifest().await?;
+        Ok(Self {
+            location,
+            time: manifest.as_ref().map(Manifest::reached),
+            revision: manifest.as_ref().map(|manifest| manifest.revision),
+            cluster_id: manifest.map(|manifest| manifest.cluster_id),
+            unreachable: None,
+            end: None,
+        })
+    }
+
+    pub(super) fn address(&self) -> &Address {
+        self.location.address()
     }
 
     /// Whether its directory shows that a later history has replaced this one.
@@ -107,7 +113,7 @@ impl Backup {
     ) -> Option<()> {
         let end =
             self.end.clone().filter(|end| (end.window.first..end.revision).contains(&revision))?;
-        let store = Store::directory(&self.path).ok()?.with_keys(keys.clone());
+        let store = self.location.directory()?.clone().with_keys(keys.clone());
         extract_end(&store, &End { revision, ..end }, out, &reserve_beside(out))
             .await
             .ok()
@@ -122,10 +128,10 @@ impl Backup {
         out: &Path,
     ) -> Result<Unpacked, RecoverError> {
         let space = reserve_beside(out);
-        let name = self.path.display().to_string();
-        let stated = match &self.end {
-            Some(end) => {
-                let store = Store::directory(&self.path)?.with_keys(keys.clone());
+        let name = self.location.to_string();
+        let stated = match self.end.as_ref().zip(self.location.directory()) {
+            Some((end, store)) => {
+                let store = store.clone().with_keys(keys.clone());
                 let extracted = extract_intact(&store, end, out, &space).await?;
                 let end = extracted.intact_end.as_ref().unwrap_or(end);
                 Unpacked {
@@ -135,7 +141,7 @@ impl Backup {
                 }
             }
             None => {
-                make_plain(&self.path, keys, out, &space).await?;
+                self.location.make_plain(keys, out, &space, &Progress::default()).await?;
                 Unpacked { revision: self.revision.unwrap_or(0), time: self.time, moment: None }
             }
         };

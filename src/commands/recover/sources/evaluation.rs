@@ -6,9 +6,9 @@
 
 use std::cmp::Reverse;
 use std::io::ErrorKind;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
-use etcd_operator_backup::Identities;
+use etcd_operator_backup::{Address, Identities};
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
 use etcd_operator_node::lineage::{KEY, Record};
@@ -30,9 +30,11 @@ pub(crate) struct Evaluation<'a> {
     pub(crate) cluster_id: Option<String>,
     pub(crate) files: Option<&'a Input>,
     /// The backups that the administrator has named. All of them are read.
-    pub(crate) named_backups: &'a [PathBuf],
+    pub(crate) named_backups: &'a [Address],
     /// The backups on the node. They are read only if they might be the best source.
-    pub(crate) found_backups: &'a [PathBuf],
+    pub(crate) found_backups: &'a [Address],
+    /// The CA of the named backups' buckets.
+    pub(crate) bucket_ca: Option<&'a Path>,
     pub(crate) keys: &'a Identities,
 }
 
@@ -69,12 +71,13 @@ impl Run<'_> {
     /// Those without a manifest precede all: they affect how the others rank among themselves.
     async fn list_backups(&mut self) -> Vec<Backup> {
         let mut backups = Vec::new();
-        for path in self.offer.named_backups.iter().chain(self.offer.found_backups) {
-            match Backup::list(path, self.offer.cluster_id.as_deref()).await {
+        let Evaluation { named_backups, found_backups, bucket_ca, cluster_id, .. } = self.offer;
+        for address in named_backups.iter().chain(*found_backups) {
+            match Backup::list(address, *bucket_ca, cluster_id.as_deref()).await {
                 Ok(listed) => backups.extend(listed),
                 Err(error) => {
                     let problem = Some(error.to_string());
-                    self.sources.add(Evaluated { problem, ..self.unread(path, None) });
+                    self.sources.add(Evaluated { problem, ..self.unread(address, None) });
                 }
             }
         }
@@ -85,7 +88,7 @@ impl Run<'_> {
     /// Adds the backup alone, and with the member's files if they continue it. If nothing of it is
     /// intact, this returns an earlier state of its directory to try instead.
     async fn add_backup(&mut self, backup: &Backup) -> Result<Option<Backup>, RecoverError> {
-        let mut alone = self.unread(&backup.path, backup.revision);
+        let mut alone = self.unread(backup.address(), backup.revision);
         alone.source.time = backup.time;
         if !self.is_worth_reading(backup) {
             self.sources.add(alone);
@@ -132,13 +135,13 @@ impl Run<'_> {
             && backup.is_abandoned()
             && backup.unreachable.is_some()
         {
-            let mut successor = self.unread(&backup.path, None);
+            let mut successor = self.unread(backup.address(), None);
             successor.source.history = History::Forked;
             successor.problem = Some("it has had a later history, which cannot be restored".into());
             self.sources.add(successor);
         }
         if Some(revision) < backup.revision {
-            let mut rest = self.unread(&backup.path, backup.revision);
+            let mut rest = self.unread(backup.address(), backup.revision);
             rest.source.history = history;
             rest.problem = Some(format!("it is damaged after revision {revision}"));
             self.sources.add(rest);
@@ -161,7 +164,7 @@ impl Run<'_> {
                 && backup.unreachable.is_none()
                 && backup.revision.is_some_and(|revision| revision <= best.source.revision)
         });
-        !is_surpassed || self.offer.named_backups.contains(&backup.path)
+        !is_surpassed || self.offer.named_backups.contains(backup.address())
     }
 
     /// Compares an unpacked backup with the member's files, and notes the evidence in `alone`.
@@ -209,10 +212,10 @@ impl Run<'_> {
         let starts_from_backup = report.source == salvage::Source::Backup;
         if is_continued && self.needs_salvage() {
             if starts_from_backup {
-                let name = self.name_of(&backup.path);
+                let name = self.name_of(backup.address());
                 joined.name = format!("{name} and {}'s log", self.offer.member);
                 joined.source.kind = Kind::BackupAndLog;
-                joined.backup = Some(backup.path.clone());
+                joined.backup = Some(backup.address().clone());
             }
             self.sources.add(joined);
             return content;
@@ -291,20 +294,23 @@ impl Run<'_> {
     }
 
     /// A backup of which nothing is known but the revision that it claims.
-    fn unread(&self, path: &Path, revision: Option<i64>) -> Evaluated {
-        let name = self.name_of(path);
+    fn unread(&self, address: &Address, revision: Option<i64>) -> Evaluated {
+        let name = self.name_of(address);
         let mut unread =
             Evaluated::new(name, Kind::Backup, Condition::Unavailable, revision.unwrap_or(0));
         unread.source.history = History::Unproven;
-        unread.backup = Some(path.to_owned());
+        unread.backup = Some(address.clone());
         unread
     }
 
     /// A directory on the node has the name of its EtcdBackup.
-    fn name_of(&self, backup: &Path) -> String {
-        let is_found = self.offer.found_backups.iter().any(|found| found == backup);
-        let name = backup.file_name().filter(|_| is_found).unwrap_or(backup.as_os_str());
-        format!("backup {}", name.display())
+    fn name_of(&self, backup: &Address) -> String {
+        match backup.path().and_then(Path::file_name) {
+            Some(name) if self.offer.found_backups.contains(backup) => {
+                format!("backup {}", name.display())
+            }
+            Some(_) | None => format!("backup {backup}"),
+        }
     }
 }
 

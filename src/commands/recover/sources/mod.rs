@@ -15,8 +15,8 @@ mod unused;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_backup::Identities;
 use etcd_operator_backup::history::{Moment, local_zone};
+use etcd_operator_backup::{Address, Identities};
 use etcd_operator_command::output::table;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
@@ -36,7 +36,9 @@ pub struct Offer<'a> {
     /// A member's files. If etcd is using them, a copy is read.
     pub files: &'a Input,
     /// Backup files, and directories of backups.
-    pub backups: &'a [PathBuf],
+    pub backups: &'a [Address],
+    /// The CA of their buckets.
+    pub bucket_ca: Option<&'a Path>,
     /// The keys of encrypted backups.
     pub keys: Identities,
     /// An existing directory, in which a temporary one is created.
@@ -56,6 +58,7 @@ pub async fn evaluate(offer: &Offer<'_>) -> Result<Sources, RecoverError> {
         files: Some(offer.files),
         named_backups: offer.backups,
         found_backups: &[],
+        bucket_ca: offer.bucket_ca,
         keys: &offer.keys,
     };
     evaluation.add_to(&mut sources).await?;
@@ -90,7 +93,7 @@ pub struct Evaluated {
     /// Its name for the administrator.
     pub name: String,
     /// The backup that it is made of, as it was offered.
-    pub backup: Option<PathBuf>,
+    pub backup: Option<Address>,
     /// What is wrong with it.
     pub problem: Option<String>,
     /// The report of the salvage that has produced it, or has shown it to be ahead of the member.

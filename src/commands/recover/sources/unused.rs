@@ -4,7 +4,9 @@
 //! restore may have abandoned that backup. The administrator may know that there was none, and so
 //! gets the command that uses it.
 
+use etcd_operator_backup::Address;
 use etcd_operator_backup::history::Moment;
+use etcd_operator_command::output::quote;
 use etcd_operator_plan::sources::{Condition, History, Others};
 
 use super::{Evaluated, Sources};
@@ -27,7 +29,11 @@ fn is_alternative(backup: &Evaluated, best: &Evaluated) -> bool {
 }
 
 fn describe(backup: &Evaluated, subcommand: &str, args: &[String]) -> Option<String> {
-    let mut words = vec![quote(&backup.backup.as_ref()?.to_string_lossy())];
+    let mut words = vec![match backup.backup.as_ref()? {
+        // Its signature is never printed.
+        Address::Signed(_) => "PRESIGNED_URL".to_owned(),
+        address @ (Address::Path(_) | Address::Bucket(_)) => quote(&address.to_string()),
+    }];
     words.extend(args.iter().map(|arg| quote(arg)));
     words.extend(backup.moment.map(Moment::flag));
     Some(format!(
@@ -38,14 +44,4 @@ fn describe(backup: &Evaluated, subcommand: &str, args: &[String]) -> Option<Str
         backup.describe_end(),
         words.join(" ")
     ))
-}
-
-/// Quotes a word for a shell, if that is needed.
-fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=/.:".contains(&byte);
-    if word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
 }

@@ -169,6 +169,17 @@ impl Bucket {
         format!("{}{}", self.scheme(), self.path())
     }
 
+    /// The location with its endpoint, as a command takes it. Azure's account is in a Secret, so it
+    /// has a placeholder that no command accepts.
+    pub(super) fn address(&self) -> String {
+        let (url, endpoint) = match self {
+            Self::S3(store) => (self.url(), &store.endpoint),
+            Self::Abs(store) => (format!("abs://<account>/{}", self.path()), &store.endpoint),
+            Self::Gcs(store) => (self.url(), &store.endpoint),
+        };
+        if endpoint.is_empty() { url } else { format!("{url}?endpoint={endpoint}") }
+    }
+
     /// Another location in the same store, given in the form of [`Self::url`].
     #[must_use]
     pub fn at(mut self, url: &str) -> Self {

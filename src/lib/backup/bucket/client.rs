@@ -128,6 +128,23 @@ impl Bucket {
         objects.map_err(store(field))
     }
 
+    /// Whether an S3 bucket is addressed as `https://endpoint/bucket`, and not as a subdomain.
+    pub(crate) fn is_path_style(&self) -> bool {
+        let url = Url::parse(self.endpoint()).ok();
+        let host = url.as_ref().and_then(Url::host_str);
+        let bucket = self.path.split('/').next().unwrap_or_default();
+        // An IP address or a Service has no subdomains, and a wildcard certificate covers only one
+        // label.
+        let has_no_subdomain =
+            self.address.is_some() || host.is_some_and(is_address) || bucket.contains('.');
+        // If the endpoint has a path, a subdomain would not be the location that `location`
+        // reports.
+        let has_path = url.as_ref().is_some_and(|url| url.path() != "/");
+        matches!(self.provider, Provider::S3 { path_style: true, .. })
+            || has_no_subdomain
+            || has_path
+    }
+
     fn s3_location(
         &self,
         mut builder: AmazonS3Builder,
@@ -136,16 +153,7 @@ impl Bucket {
     ) -> Result<AmazonS3Builder, Error> {
         let url = endpoint.as_deref().and_then(|url| Url::parse(url).ok());
         let host = url.as_ref().and_then(Url::host_str);
-        // An IP address or a Service has no subdomains, and a wildcard certificate covers only one
-        // label.
-        let has_no_subdomain =
-            self.address.is_some() || host.is_some_and(is_address) || bucket.contains('.');
-        // If the endpoint has a path, a subdomain would not be the location that `location`
-        // reports.
-        let has_path = url.as_ref().is_some_and(|url| url.path() != "/");
-        let path_style = matches!(self.provider, Provider::S3 { path_style: true, .. })
-            || has_no_subdomain
-            || has_path;
+        let path_style = self.is_path_style();
         // Amazon requires a checksum for buckets with object lock, and some other stores reject it.
         if host.is_none_or(|host| host.contains(".amazonaws.com")) {
             builder = builder.with_checksum_algorithm(Checksum::SHA256);

@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use etcd_operator_api::EtcdBackup;
 use etcd_operator_etcd::db::{Db, DbError};
 use serde_json::Value;
 
@@ -49,6 +50,25 @@ pub fn what_goes_back(
              etcd-operator install --image IMAGE, or helm upgrade"
         ),
     ])
+}
+
+/// The name and the bucket's address of each EtcdBackup that stores this datastore in one, as of this
+/// plain snapshot. Those that are encrypted at rest are left out.
+///
+/// # Errors
+/// When the snapshot cannot be read.
+pub fn buckets_of(
+    snapshot: &Path,
+    namespace: &str,
+    cluster: &str,
+) -> Result<Vec<(String, String)>, DbError> {
+    let Some(keys) = Keys::find(snapshot, namespace, cluster)? else { return Ok(Vec::new()) };
+    let prefix = keys.custom(BACKUPS);
+    let records =
+        snapshot::current_records(&Db::open(snapshot)?, |key| key.starts_with(prefix.as_bytes()))?;
+    let stored = records.values().filter_map(|record| serde_json::from_slice(&record.value).ok());
+    let own = stored.filter(|backup: &EtcdBackup| backup.spec.cluster_name == cluster);
+    Ok(own.filter_map(|backup| backup.metadata.name.clone().zip(backup.bucket_address())).collect())
 }
 
 /// Returns `None` if the EtcdCluster is encrypted at rest.

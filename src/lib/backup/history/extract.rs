@@ -188,8 +188,12 @@ impl<'a> Extraction<'a> {
         window: &Window,
     ) -> Result<(), Error> {
         let Some(chain) = catalog.chain_of_late_snapshot(window) else { return Ok(()) };
-        // A snapshot that cannot be read contradicts nothing.
-        let Ok(staged) = chain.stage(self.store, self.out, self.space).await else { return Ok(()) };
+        let staged = match chain.stage(self.store, self.out, self.space).await {
+            Ok(staged) => staged,
+            Err(FoldError::Other(error)) if self.store.is_outage(&error) => return Err(error),
+            // A snapshot that cannot be read contradicts nothing.
+            Err(_) => return Ok(()),
+        };
         match staged.check().await {
             Err(FoldError::Base(why)) => Err(Error::Damaged(format!(
                 "{} {why}. That snapshot is the later one, so name its file for the newest data",

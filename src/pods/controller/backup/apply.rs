@@ -96,7 +96,8 @@ pub(super) async fn start_upload(
 ) -> Result<bool, Failure> {
     let Some(member) = source.best_member(context, backup).await? else { return Ok(false) };
     let bucket = backup.spec.bucket().ok_or(StoreError::NoBucket)?;
-    let store = stores::open(context, &bucket).await?;
+    let configured = stores::configure(context, &bucket).await?;
+    let store = configured.store().map_err(StoreError::from)?;
     let store = if backup.spec.continuous.is_some() { store.newest_only() } else { store };
     let policy = backup.spec.backup_policy.clone().unwrap_or_default();
     let max_count = policy.max_backups.and_then(|count| usize::try_from(count).ok()).unwrap_or(0);
@@ -106,6 +107,7 @@ pub(super) async fn start_upload(
         endpoint: member.to,
         store,
         store_url: bucket.url(),
+        address: (&configured).into(),
         request: etcd_operator_backup::Request { id: run.id.clone(), ..member.request },
         retention: Retention::new(max_count, policy.max_age_in_second.unwrap_or(0)),
         lease: context.lease.clone(),

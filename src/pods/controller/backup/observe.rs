@@ -165,7 +165,7 @@ pub(super) fn outcome(
 ) -> Outcome {
     let report_of = |node: &NodeName| report(member_on(members, node)?, &backup.name_any());
     let copy =
-        |node: NodeName| Some(Copy { taken: report_of(&node)?.taken.clone()?, node: node.0 });
+        |node: NodeName| Some(Copy::on_node(node.0.clone(), report_of(&node)?.taken.clone()?));
     let failure = |node: NodeName| report_of(&node).map(|report| Failure::reported(node, report));
     let failures = results.failed.into_iter().filter_map(failure);
     Outcome {

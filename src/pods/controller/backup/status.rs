@@ -47,9 +47,7 @@ pub(super) struct Outcome {
 impl Outcome {
     pub(super) fn of_upload(result: UploadResult) -> Self {
         match result {
-            Ok(taken) => {
-                Self { copies: vec![Copy { node: String::new(), taken }], failures: Vec::new() }
-            }
+            Ok(copy) => Self { copies: vec![*copy], failures: Vec::new() },
             Err(error) => Failure::from(&*error).into(),
         }
     }

@@ -79,6 +79,17 @@ fn a_recorded_bucket_with_current_keys_survives() {
 }
 
 #[test]
+fn the_address_names_the_store_and_can_be_pasted_into_a_shell() {
+    let mut world = surviving();
+    let address = "s3://b/p?endpoint=https://minio.example&region=eu";
+    world["backup"]["status"]["newest"][0]["address"] = json!(address);
+    assert!(judge(&world).message.contains(&format!("from '{address}' with")));
+    world["backup"]["status"]["newest"][0]["path"] = json!("s3://b/former/1.db.zst.age");
+    world["backup"]["spec"]["s3"]["endpoint"] = json!("https://new.example");
+    assert!(judge(&world).message.contains("from 's3://b/p?endpoint=https://new.example' with"));
+}
+
+#[test]
 fn any_missing_evidence_takes_the_yes_away() {
     let drill = json!({"id": "1", "path": "", "node": "", "began": "", "succeeded": false});
     let table = [

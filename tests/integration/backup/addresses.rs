@@ -1,0 +1,219 @@
+//! The commands take a bucket's URL wherever they take a file or a directory.
+
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::{fs, thread};
+
+use etcd_operator_bed::stores::{BUCKET, ID, SECRET, Server};
+use etcd_operator_test_etcd::{Cluster, etcd_bin, temp_dir};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use serde_json::Value;
+
+use crate::doctor::harness::{operator, text};
+use crate::history::harness::{Writes, assert_serves};
+use crate::recover::harness::Background;
+use crate::wait::until;
+
+/// An S3 server, and what a user's environment says about it.
+pub struct S3 {
+    server: Server,
+}
+
+impl S3 {
+    pub fn up() -> Self {
+        let server = Server::up("127.0.0.1");
+        fs::write(server.path("ca.crt"), &server.ca).unwrap();
+        Self { server }
+    }
+
+    /// The address of a path in the bucket, as a status prints it.
+    pub fn url(&self, path: &str) -> String {
+        format!("s3://{BUCKET}/{path}?endpoint={}", self.server.endpoint())
+    }
+
+    pub fn variables(&self) -> [(&str, String); 3] {
+        [
+            ("AWS_ACCESS_KEY_ID", ID.to_owned()),
+            ("AWS_SECRET_ACCESS_KEY", SECRET.to_owned()),
+            ("AWS_CA_BUNDLE", self.server.path("ca.crt").display().to_string()),
+        ]
+    }
+
+    /// Where the server keeps an object.
+    fn file(&self, path: &str) -> PathBuf {
+        self.server.path(&format!("data/{BUCKET}/{path}"))
+    }
+
+    /// `snapshot` as cron runs it, with no PATH and no home.
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = operator();
+        command.env_clear().envs(self.variables()).arg("snapshot").args(args);
+        command
+    }
+
+    /// Checks the exit code and a phrase, and returns stdout.
+    #[track_caller]
+    fn snapshot(&self, args: &[&str], code: i32, phrase: &str) -> String {
+        let output = self.command(args).output().unwrap();
+        let printed = text(&output);
+        assert!(
+            output.status.code() == Some(code) && printed.contains(phrase),
+            "{args:?}: {printed}"
+        );
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Starts a web server with the store's certificate, and returns its URL. `respond` gets the head
+    /// of a request, and returns the status code and the body.
+    fn serve(&self, respond: impl Fn(&str) -> (u16, Vec<u8>) + Send + 'static) -> String {
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        let certificate = CertificateDer::from_pem_file(self.server.path("tls.crt")).unwrap();
+        let key = PrivateKeyDer::from_pem_file(self.server.path("tls.key")).unwrap();
+        let config = rustls::ServerConfig::builder().with_no_client_auth();
+        let config = Arc::new(config.with_single_cert(vec![certificate], key).unwrap());
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        thread::spawn(move || {
+            for socket in listener.incoming().flatten() {
+                let connection = rustls::ServerConnection::new(Arc::clone(&config)).unwrap();
+                let mut stream = rustls::StreamOwned::new(connection, socket);
+                let lines = BufReader::new(&mut stream).lines().map_while(Result::ok);
+                let request = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+                let (code, body) = respond(&request.join("\n"));
+                let length = body.len();
+                let head = format!(
+                    "HTTP/1.1 {code} -\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n"
+                );
+                // A client may close the connection before it has read the body.
+                let _ = stream.write_all(&[head.as_bytes(), &body].concat());
+            }
+        });
+        url
+    }
+}
+
+fn path(path: &Path) -> &str {
+    path.to_str().unwrap()
+}
+
+#[test]
+#[ignore = "needs etcd and an object store"]
+fn a_backup_goes_to_a_bucket_and_each_command_reads_it_there() {
+    let s3 = S3::up();
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let out = temp_dir();
+    let state = Writes::new().make(member, 50);
+    let prefix = s3.url("nightly");
+
+    s3.snapshot(&["verify", &prefix], 1, "no backups found");
+    let saved = s3.snapshot(&["save", &prefix, "--endpoint", &member.url, "-o", "json"], 0, "");
+    let file = serde_json::from_str::<Value>(&saved).unwrap()[0]["file"].take();
+    let file = file.as_str().unwrap();
+    let by_host = format!("{}/{BUCKET}/nightly/?region=us-east-1", s3.server.endpoint());
+    for (number, address) in [&prefix, file, &by_host].into_iter().enumerate() {
+        s3.snapshot(&["list", address], 0, ".db.zst");
+        s3.snapshot(&["verify", address], 0, &format!(" {} ", state.revision));
+        s3.snapshot(&["usage", address], 0, "");
+        let plain = out.path().join(format!("{number}.db"));
+        s3.snapshot(&["get", address, path(&plain)], 0, "");
+        assert_serves(&plain, &state, &etcd_bin("etcd"));
+    }
+    let data = out.path().join("data");
+    let etcdutl = etcd_bin("etcdutl");
+    s3.snapshot(&["restore", file, path(&data), "--etcdutl", path(&etcdutl)], 0, "restored");
+
+    let denied = s3.command(&["list", &prefix]).env("AWS_SECRET_ACCESS_KEY", "wrong").output();
+    assert!(text(&denied.unwrap()).contains("SignatureDoesNotMatch"));
+    let stored =
+        s3.file(file.split_once(&format!("{BUCKET}/")).unwrap().1.split('?').next().unwrap());
+    let mut bytes = fs::read(&stored).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(stored, bytes).unwrap();
+    s3.snapshot(&["verify", &prefix], 1, file);
+    s3.snapshot(&["get", file, path(&out.path().join("damaged.db"))], 1, file);
+}
+
+#[test]
+#[ignore = "needs etcd and an object store"]
+fn etcdctls_snapshot_is_read_from_a_bucket_and_from_a_web_server() {
+    let s3 = S3::up();
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let out = temp_dir();
+    let state = Writes::new().make(member, 50);
+    let name = "etcd [2027-01-03 03:00].db";
+    member.etcdctl(&["snapshot", "save", path(&s3.file(name))]);
+    let snapshot = fs::read(s3.file(name)).unwrap();
+    let web_server = s3.serve(move |request| match request {
+        _ if request.contains(ID) => (400, Vec::new()),
+        _ if request.starts_with("GET /etcd.db") => (200, snapshot.clone()),
+        _ => (404, Vec::new()),
+    });
+    let download = format!("{web_server}/etcd.db");
+    let ca = format!("--bucket-ca={}", s3.server.path("ca.crt").display());
+
+    let addresses = [s3.url(name), format!("{download}?signature=secret"), download];
+    for (number, address) in addresses.iter().enumerate() {
+        let plain = out.path().join(format!("{number}.db"));
+        s3.snapshot(&["get", address, path(&plain), &ca], 0, "");
+        assert_serves(&plain, &state, &etcd_bin("etcd"));
+        assert!(!s3.snapshot(&["verify", address, &ca], 0, "").contains("secret"));
+        s3.snapshot(&["list", address, &ca], 1, "has no manifest");
+        s3.snapshot(&["get", address, "unused.db", "--to=1m", &ca], 1, "is not the directory");
+    }
+
+    let expired = format!("{}/{BUCKET}/etcd.db?X-Amz-Signature=old", s3.server.endpoint());
+    s3.snapshot(&["verify", &expired, &ca], 1, "get a new presigned URL");
+    s3.snapshot(&["verify", &format!("{web_server}/typo.db"), &ca], 1, "404 Not Found");
+    let refusal = text(&s3.command(&["list", "http://127.0.0.1/b?sig=secret"]).output().unwrap());
+    assert!(refusal.contains("use s3://") && !refusal.contains("secret"), "{refusal}");
+    let absent = out.path().join("absent");
+    s3.snapshot(&["save", path(&absent), "--endpoint", &member.url], 1, "name one that exists");
+}
+
+#[test]
+#[ignore = "needs etcd and an object store"]
+fn a_recorder_writes_to_a_bucket_and_a_moment_is_read_there() {
+    let s3 = S3::up();
+    let cluster = Cluster::start(1, &[]);
+    let member = &cluster.members[0];
+    let out = temp_dir();
+    let prefix = s3.url("continuous");
+    let mut record = s3.command(&["save", "--continuous", &prefix, "--endpoint", &member.url]);
+    let _recorder = Background(record.stdout(Stdio::null()).spawn().unwrap());
+    let wait_for_revision = |revision: i64| {
+        until("the bucket has the revision", || {
+            let listed = text(&s3.command(&["list", &prefix]).output().unwrap());
+            listed.contains(".db.zst")
+                && (revision == 1 || listed.contains(&format!("to {revision})")))
+        });
+    };
+    wait_for_revision(1);
+    let mut writes = Writes::new();
+    let earlier = writes.make(member, 30);
+    wait_for_revision(writes.make(member, 30).revision);
+
+    let plain = out.path().join("earlier.db");
+    s3.snapshot(&["get", &prefix, path(&plain), &format!("--to={}", earlier.revision)], 0, "");
+    assert_serves(&plain, &earlier, &etcd_bin("etcd"));
+    s3.snapshot(&["verify", &prefix], 0, "");
+}
+
+#[test]
+#[ignore = "needs an object store"]
+fn a_failed_request_is_not_taken_for_a_missing_or_damaged_backup() {
+    let s3 = S3::up();
+    let listing = "<ListBucketResult><Contents><Key>20270103T030000Z-a.json</Key><Size>9</Size>\
+                   <LastModified>2027-01-03T03:00:00Z</LastModified></Contents></ListBucketResult>";
+    let endpoint = s3.serve(move |request| {
+        if request.contains("list-type=2") { (200, listing.into()) } else { (503, Vec::new()) }
+    });
+    s3.snapshot(&["list", &format!("s3://b?endpoint={endpoint}")], 1, "cannot read 2027");
+    s3.snapshot(&["list", &format!("s3://b/etcd.db?endpoint={endpoint}")], 1, "cannot look up");
+}
