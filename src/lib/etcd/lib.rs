@@ -5,7 +5,7 @@
 //! |---|---|
 //! | Calls to a running etcd | `client`, `compaction`, `rpc`, `http`, `peer`, `error`, `pauses`; `dial`, which tests replace |
 //! | What etcd reports | `metrics`, `log` (its output) |
-//! | Its files | `wal`, `db`, `snapshot` |
+//! | Its files | `wal`, `db`, `snapshot`; `yaml` for its configuration, and that of Kubernetes |
 //! | Conclusions from its data | `damage`, `overlap`, `usage` |
 
 pub mod client;
@@ -25,3 +25,4 @@ pub mod rpc;
 pub mod snapshot;
 pub mod usage;
 pub mod wal;
+pub mod yaml;

@@ -2,7 +2,7 @@
 //! ends with it.
 
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use etcd_operator_backup::Store;
@@ -25,12 +25,18 @@ pub struct Machines {
 impl Machines {
     /// Starts the old machine's etcd and API server.
     pub fn up() -> Self {
+        let directory = |name: &str| PathBuf::from(std::env::var(name).expect(name));
+        Self::with_tools(&directory("KUBE_BIN"), &directory("ETCD_BIN"))
+    }
+
+    /// The same, with the programs of Kubernetes and of etcd in these directories.
+    pub fn with_tools(kubernetes: &Path, etcd: &Path) -> Self {
         let dir = temp_dir();
-        let tools = ["PATH", "KUBE_BIN", "ETCD_BIN"];
         let mut shell = Command::new("unshare")
             .args(["--map-root-user", "--net", "--pid", "--kill-child", "--mount-proc", "bash"])
             .env_clear()
-            .envs(tools.map(|name| (name, std::env::var(name).expect(name))))
+            .env("PATH", std::env::var("PATH").unwrap())
+            .envs([("KUBE_BIN", kubernetes), ("ETCD_BIN", etcd)])
             .envs([("CHECKOUT", CHECKOUT), ("RECIPIENT", RECIPIENT)])
             .env("OPERATOR", crate::operator_path())
             .env("IDENTITY", format!("{CHECKOUT}/tests/fixtures/format-3/test-key.txt"))

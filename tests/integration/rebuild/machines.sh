@@ -7,6 +7,7 @@ OLD=192.0.2.1
 NEW=192.0.2.4
 ENDPOINT=192.0.2.9
 PODS=()
+API_VERSION=$(case $(kubeadm version -o short) in v1.30.*) echo v1beta3 ;; *) echo v1beta4 ;; esac)
 export HOME=$PWD KUBECONFIG=$PWD/old/etc/kubernetes/super-admin.conf
 export ETCDCTL_ENDPOINTS=https://127.0.0.1:2379 ETCDCTL_CACERT=old/etc/kubernetes/pki/etcd/ca.crt
 export ETCDCTL_CERT=old/etc/kubernetes/pki/etcd/peer.crt ETCDCTL_KEY=old/etc/kubernetes/pki/etcd/peer.key
@@ -40,10 +41,15 @@ power_off() {
     PODS=()
 }
 
+# extra_args NAME VALUE
+extra_args() {
+    if [ "$API_VERSION" = v1beta3 ]; then echo "extraArgs: {$1: \"$2\"}"; else echo "extraArgs: [{name: $1, value: \"$2\"}]"; fi
+}
+
 # node_config NAME ADDRESS
 node_config() {
     cat << END
-apiVersion: kubeadm.k8s.io/v1beta4
+apiVersion: kubeadm.k8s.io/$API_VERSION
 kind: InitConfiguration
 localAPIEndpoint: {advertiseAddress: $2}
 nodeRegistration: {name: $1, criSocket: "unix://$PWD/no-runtime.sock"}
@@ -58,12 +64,12 @@ create_cluster() {
     mkdir -p old/etc/kubernetes/encryption new/var/lib backup
     node_config cp4 $NEW > node.yaml
     cat > cluster.yaml << END
-apiVersion: kubeadm.k8s.io/v1beta4
+apiVersion: kubeadm.k8s.io/$API_VERSION
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version -o short)
 controlPlaneEndpoint: $ENDPOINT:6443
-encryptionAlgorithm: ECDSA-P256
-scheduler: {extraArgs: [{name: bind-address, value: $OLD}]}
+$([ "$API_VERSION" = v1beta3 ] || echo encryptionAlgorithm: ECDSA-P256)
+scheduler: {$(extra_args bind-address $OLD)}
 END
     cat > old/etc/kubernetes/encryption/config.yaml << END
 apiVersion: apiserver.config.k8s.io/v1
@@ -77,9 +83,9 @@ $(node_config cp1 $OLD)
 ---
 $(cat cluster.yaml)
 apiServer:
-  extraArgs: [{name: encryption-provider-config, value: /etc/kubernetes/encryption/config.yaml}]
+  $(extra_args encryption-provider-config /etc/kubernetes/encryption/config.yaml)
   extraVolumes: [{name: encryption, hostPath: /etc/kubernetes/encryption, mountPath: /etc/kubernetes/encryption}]
-etcd: {local: {extraArgs: [{name: quota-backend-bytes, value: "4294967296"}]}}
+etcd: {local: {$(extra_args quota-backend-bytes 4294967296)}}
 END
     for phase in certs/all kubeconfig/all etcd/local control-plane/all; do
         kubeadm init phase "${phase%/*}" "${phase#*/}" --rootfs old --config /kubeadm.yaml || return

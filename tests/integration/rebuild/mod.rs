@@ -3,6 +3,7 @@
 
 mod harness;
 
+use etcd_operator_test_etcd::tool;
 use harness::Machines;
 use serde_json::{Value, json};
 
@@ -20,6 +21,7 @@ fn each_refusal_names_the_way_out_and_changes_nothing() {
     machines.save_keys();
     let alive = ["peer port at https://192.0.2.1:2380", "API server at https://192.0.2.9:6443"];
     machines.refuses("rebuild_node --yes", &alive);
+    machines.changes_nothing("rebuild_node --dry-run", 0, &["Plan:", alive[0], alive[1]]);
     let orphan = "etcdctl put /registry/secrets/default/orphan k8s:enc:aescbc:v1:gone:data";
     let with_orphan = machines.ok(&format!("{orphan} > /dev/null && back_up"));
     let intact = machines.ok("etcdctl del /registry/secrets/default/orphan > /dev/null && back_up");
@@ -138,6 +140,39 @@ fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_
         machines.ok("cat cluster.yaml")
     );
     machines.ok("fingerprint backup | diff read -");
+}
+
+/// The files are as an editor on Windows saves them, and kubeadm's preflight checks run.
+fn rebuild_with_warnings(mut machines: Machines) {
+    machines.ok("back_up");
+    machines
+        .ok("sed -i '1s/^/\\xef\\xbb\\xbf/; s/$/\\r/' old/etc/kubernetes/encryption/config.yaml");
+    machines.save_keys();
+    machines.ok("power_off");
+
+    machines.ok("sed '/skipPhases/d; s/{name:/{ignorePreflightErrors: [all], name:/' node.yaml > checked.yaml");
+    let checked = "rebuild --identity \"$IDENTITY\" --config checked.yaml --dry-run";
+    machines.changes_nothing(checked, 0, &["Warning: kubeadm: [WARNING "]);
+
+    machines.ok("sed -i '1s/^/\\xef\\xbb\\xbf/; s/$/\\r/' node.yaml");
+    machines.expect("rebuild_node --yes", 4, &["--encryption-provider-config", WAITS_FOR_API]);
+    machines.ok("power_on new");
+    assert_eq!(machines.get("secret/password", ".data.value"), "c3dvcmRmaXNo");
+}
+
+#[test]
+#[ignore = "needs etcd, kubeadm, ip and root"]
+fn kubeadms_warnings_are_in_the_plan_and_files_from_windows_are_read() {
+    rebuild_with_warnings(Machines::up());
+}
+
+#[test]
+#[ignore = "needs etcd 3.5, Kubernetes 1.30, ip and root; soak"]
+fn the_oldest_kubeadm_rebuilds() {
+    rebuild_with_warnings(Machines::with_tools(
+        &tool(&["kubernetes", "1.30"]),
+        &tool(&["etcd-3.5"]),
+    ));
 }
 
 #[test]

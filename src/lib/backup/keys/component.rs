@@ -6,6 +6,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use etcd_operator_etcd::yaml;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -228,6 +229,5 @@ pub(super) fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
 
 /// Parses JSON or the first document of YAML. The parser's error is dropped, as it may quote a key.
 pub(super) fn parse_document(content: &[u8]) -> Option<Value> {
-    let yaml = || Value::deserialize(serde_yaml_ng::Deserializer::from_slice(content).next()?).ok();
-    serde_json::from_slice(content).ok().or_else(yaml)
+    yaml::decode(content).ok()
 }

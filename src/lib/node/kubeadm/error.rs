@@ -3,6 +3,8 @@
 use std::io;
 use std::net::SocketAddr;
 
+use etcd_operator_etcd::yaml::YamlError;
+
 /// Why `etcd.yaml` cannot be read or replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
@@ -10,8 +12,8 @@ pub enum ManifestError {
     #[error(transparent)]
     Io(#[from] io::Error),
     /// The file is neither YAML nor JSON.
-    #[error("it is not valid YAML: {0}")]
-    Syntax(#[from] serde_yaml_ng::Error),
+    #[error(transparent)]
+    Syntax(#[from] YamlError),
     /// The file is not a pod with a container.
     #[error("it is not a pod with a container")]
     NotAPod,

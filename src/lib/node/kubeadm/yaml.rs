@@ -1,48 +1,9 @@
-//! Decodes a manifest as the kubelet does: JSON, or the first document of YAML 1.1.
+//! Decodes and encodes a manifest as the kubelet reads it: JSON, or the first document of YAML 1.1.
 
 use std::io;
 
-use serde::Deserialize as _;
+pub use etcd_operator_etcd::yaml::decode;
 use serde_json::Value;
-use serde_saphyr::DuplicateKeyPolicy;
-
-use super::error::ManifestError;
-
-/// Decodes a file as Go's `sigs.k8s.io/yaml` does, which the kubelet and etcd use.
-///
-/// # Errors
-/// When the bytes are neither JSON nor YAML.
-pub fn decode(bytes: &[u8]) -> Result<Value, ManifestError> {
-    let text = text(bytes).ok_or_else(|| {
-        io::Error::new(io::ErrorKind::InvalidData, "it is neither UTF-8 nor UTF-16")
-    })?;
-    let text = text.trim_start_matches('\u{feff}');
-    // A YAML parser would reject or fold some characters that JSON strings may contain.
-    if let Ok(value) = serde_json::from_str(text) {
-        return Ok(value);
-    }
-    let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
-        legacy_octal_numbers: true,
-    };
-    if let Some(Ok(value)) = serde_saphyr::read_with_options(&mut text.as_bytes(), options).next() {
-        return Ok(value);
-    }
-    // This parser knows neither `yes` nor merge keys, but is as lenient about indentation as the
-    // kubelet's, which also descends from libyaml.
-    let first = serde_yaml_ng::Deserializer::from_str(text).next();
-    Ok(Value::deserialize(first.ok_or(ManifestError::NotAPod)?)?)
-}
-
-/// PowerShell writes UTF-16, with a byte order mark.
-fn text(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    String::from_utf16(&Vec::from_iter(bytes.as_chunks().0.iter().copied().map(unit))).ok()
-}
 
 /// The kubelet reads YAML 1.1, so strings such as `yes` must be quoted. This emitter does that.
 pub(super) fn encode(pod: &Value) -> io::Result<Vec<u8>> {

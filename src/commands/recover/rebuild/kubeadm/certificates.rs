@@ -99,5 +99,5 @@ pub(super) async fn issue(kubeadm: Kubeadm<'_>, node: &NewNode) -> Result<()> {
         remove_if_there(&kubeadm.machine.path(file)).map_err(at(file))?;
     }
     kubeadm.phase(&["certs", "all"], &node.config).await?;
-    kubeadm.phase(&["kubeconfig", "all"], &node.config).await
+    kubeadm.phase(&["kubeconfig", "all"], &node.config).await.map(drop)
 }

@@ -4,9 +4,9 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use etcd_operator_etcd::yaml::decode_all;
 use etcd_operator_node::host::has_address;
 use etcd_operator_types::url;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::program::Kubeadm;
@@ -36,7 +36,7 @@ impl Config {
         // The administrator's document stands in for one that only a KMS could decrypt.
         let of_backup = |config_map: &str, entry: &str, kind: &str| {
             let stored = objects.config(config_map, entry).ok().flatten();
-            let stored = stored.and_then(|yaml| of_kind(&documents(&yaml).ok()?, kind));
+            let stored = stored.and_then(|yaml| of_kind(&decode_all(yaml.as_bytes()).ok()?, kind));
             stored.or_else(|| of_kind(&given, kind)).ok_or_else(|| {
                 failed(format!(
                     "the backup has no readable ConfigMap {config_map}; add --config with the \
@@ -64,7 +64,8 @@ impl Config {
             set(&mut self.init, PORT, json!(port));
         }
         let both = format!("{:#}\n---\n{:#}\n", self.init, self.cluster);
-        let defaults = documents(&kubeadm.with_defaults(&both).await?).map_err(failed)?;
+        let defaults =
+            decode_all(kubeadm.with_defaults(&both).await?.as_bytes()).map_err(failed)?;
         let defaults = of_kind(&defaults, INIT).unwrap_or_default();
         for pointer in [NODE_NAME, CRI_SOCKET, ADDRESS] {
             set(&mut self.init, pointer, json!(text(&defaults, pointer)));
@@ -149,16 +150,12 @@ fn named_values(flags: &mut Value) -> Vec<(String, &mut Value)> {
 fn given_documents(args: &RebuildArgs) -> Result<Vec<Value>> {
     let Some(file) = &args.config else { return Ok(Vec::new()) };
     let invalid = |why: String| RebuildError::Usage(format!("--config {}: {why}", file.display()));
-    let yaml = std::fs::read_to_string(file).map_err(|error| invalid(error.to_string()))?;
-    let given = documents(&yaml).map_err(|error| invalid(error.to_string()))?;
+    let yaml = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
+    let given = decode_all(&yaml).map_err(|error| invalid(error.to_string()))?;
     if of_kind(&given, INIT).or_else(|| of_kind(&given, CLUSTER)).is_none() {
         return Err(invalid(format!("it has no {INIT}; see `kubeadm config print init-defaults`")));
     }
     Ok(given)
-}
-
-fn documents(yaml: &str) -> Result<Vec<Value>, serde_yaml_ng::Error> {
-    serde_yaml_ng::Deserializer::from_str(yaml).map(Value::deserialize).collect()
 }
 
 fn of_kind(documents: &[Value], kind: &str) -> Option<Value> {

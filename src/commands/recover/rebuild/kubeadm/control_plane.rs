@@ -45,7 +45,7 @@ pub(super) async fn start_controllers(kubeadm: Kubeadm<'_>, session: &Session<'_
     kubeadm.phase(&["mark-control-plane"], &node.config).await?;
     kubeadm.phase(&["kubelet-finalize", "all"], &node.config).await?;
     kubeadm.phase(&["control-plane", "controller-manager"], &node.config).await?;
-    kubeadm.phase(&["control-plane", "scheduler"], &node.config).await
+    kubeadm.phase(&["control-plane", "scheduler"], &node.config).await.map(drop)
 }
 
 async fn await_endpoint(kubeadm: Kubeadm<'_>, session: &Session<'_>) -> Result<()> {

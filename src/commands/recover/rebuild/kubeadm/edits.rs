@@ -4,9 +4,10 @@
 //! kubeadm renders the manifests in a dry run. Each flag, mount or variable that an old manifest has
 //! beyond those is added to the configuration of this node. The ConfigMap stays as it is.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use etcd_operator_backup::keys::{Bundle, Component, Flag};
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::kubeadm::Arguments;
 use serde_json::{Value, json};
 
@@ -44,7 +45,8 @@ pub(super) async fn carry_over(
     etcd_command: &[String],
 ) -> Result<Carried> {
     kubeadm.rehearse(&["etcd", "local"], &config.render()).await?;
-    let dir = kubeadm.rehearse(&["control-plane", "all"], &config.render()).await?;
+    kubeadm.rehearse(&["control-plane", "all"], &config.render()).await?;
+    let dir = kubeadm.dry_run_dir();
     let mut edits = Vec::new();
     for (name, pointer, old) in [
         ("kube-apiserver", "/apiServer", Some(&keys.api_server)),
@@ -67,17 +69,21 @@ pub(super) async fn carry_over(
     Ok(Carried { edits, etcd_image: text(&etcd.rendered, "/image").to_owned() })
 }
 
-/// Reads a rendered manifest. Some versions of kubeadm write it into a subdirectory.
+/// Reads a rendered manifest.
 fn container(dir: &Path, component: &str) -> Result<Value> {
-    let subdirs = std::fs::read_dir(dir).map_err(at(dir))?.flatten().map(|entry| entry.path());
-    let file = subdirs
-        .chain([dir.to_owned()])
-        .map(|dir| dir.join(format!("{component}.yaml")))
-        .find(|file| file.exists())
+    let file = find_file(dir, &format!("{component}.yaml"))
         .ok_or_else(|| failed(format!("kubeadm's configuration yields no pod for {component}")))?;
-    let yaml = std::fs::read_to_string(&file).map_err(at(&file))?;
-    let pod: Value = serde_yaml_ng::from_str(&yaml).map_err(at(&file))?;
+    let pod = yaml::decode(&std::fs::read(&file).map_err(at(&file))?).map_err(at(&file))?;
     Ok(pod.pointer("/spec/containers/0").cloned().unwrap_or_default())
+}
+
+/// The depth at which a dry run writes its files depends on kubeadm's version.
+fn find_file(dir: &Path, name: &str) -> Option<PathBuf> {
+    let file = dir.join(name);
+    if file.exists() {
+        return Some(file);
+    }
+    std::fs::read_dir(dir).ok()?.flatten().find_map(|entry| find_file(&entry.path(), name))
 }
 
 fn etcd_settings(command: &[String]) -> Vec<Flag> {

@@ -60,7 +60,7 @@ pub(in crate::rebuild) async fn plan(
     config.move_listeners(&lost.addresses, api_server.ip());
     check_etcd_version(&data.snapshot, &carried.etcd_image)?;
     let issued = certificates::plan(machine, keys, &config.pki_dir())?;
-    preflight(args, kubeadm, &config).await?;
+    let preflight_warnings = preflight(args, kubeadm, &config).await?;
 
     let cluster = describe_cluster(data, datastore);
     let peer_url = url::https(api_server.ip(), PEER_PORT);
@@ -84,6 +84,7 @@ pub(in crate::rebuild) async fn plan(
     let mut report = Report::new(Outcome::Rebuilt, data);
     report.node = Some(node.name.clone());
     report.removed_nodes.clone_from(&lost.nodes);
+    report.warnings.extend(preflight_warnings);
     report.warnings.extend(warnings(machine, &node, &lost, &image).await);
     report.next_steps = next_steps(&node, keys, &carried.edits);
     report.warnings.extend(match named_address {
@@ -193,9 +194,14 @@ fn api_url(host: &str, default_port: u16) -> String {
 }
 
 /// Checks the runtime, the kubelet and the ports. Unless this is a dry run, it pulls the images.
-async fn preflight(args: &RebuildArgs, kubeadm: Kubeadm<'_>, config: &Config) -> Result<()> {
+/// Returns kubeadm's warnings, such as that the kubelet would not start after a reboot.
+async fn preflight(
+    args: &RebuildArgs,
+    kubeadm: Kubeadm<'_>,
+    config: &Config,
+) -> Result<Vec<String>> {
     if config.lists("/skipPhases", "preflight") {
-        return Ok(());
+        return Ok(Vec::new());
     }
     args.console().say("Running kubeadm's preflight checks");
     // The data directory has a check of its own, which allows for `lost+found`.
@@ -206,7 +212,7 @@ async fn preflight(args: &RebuildArgs, kubeadm: Kubeadm<'_>, config: &Config) ->
         phase.push(&ignore);
     }
     let result = if args.dry_run {
-        kubeadm.rehearse(&phase, &config.render()).await.map(drop)
+        kubeadm.rehearse(&phase, &config.render()).await
     } else {
         kubeadm.phase(&phase, &config.render()).await
     };
@@ -215,7 +221,7 @@ async fn preflight(args: &RebuildArgs, kubeadm: Kubeadm<'_>, config: &Config) ->
             "{why}\nTo ignore a check here, list it in nodeRegistration.ignorePreflightErrors of \
              --config"
         )),
-        other => other,
+        other => Ok(other?.warnings().map(|warning| format!("kubeadm: {warning}")).collect()),
     }
 }
 
