@@ -54,7 +54,12 @@ fn three_disks_are_destroyed_and_one_command_brings_the_cluster_back_around_its_
         assert_eq!(names(&fixture, "nodes"), ["cp4", "worker"]);
         assert_eq!(result["removedNodes"], json!(["cp1", "cp2", "cp3"]));
     });
-    checks.that("nothing needs a warning", || assert_eq!(result["warnings"], json!([])));
+    checks.that("nothing needs a warning", || {
+        // kubeadm warns of this on a machine that still has it, and the plan repeats that.
+        let mut warnings = result["warnings"].as_array().unwrap().clone();
+        warnings.retain(|warning| !warning.to_string().contains("cgroups v1"));
+        assert!(warnings.is_empty(), "{warnings:?}");
+    });
     checks.that("the old token works", || worker::assert_token_works(&fixture, &token));
     checks.that("the operator records again", || bucket.until_records(&fixture));
     checks.that("the worker starts a new pod with an old Secret", || {
