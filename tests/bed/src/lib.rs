@@ -46,6 +46,7 @@ mod teardown;
 pub use bed::{Bed, TestBed};
 pub use error::{Error, Result};
 pub use family::{Family, Network};
+pub use images::digest;
 pub use layout::{ApiServerEtcd, Installer, Layout, Operator, Options, Secrets};
 pub use lock::wait_for_lock;
 pub use pki::rfc3339_now as now;

@@ -16,7 +16,8 @@ fn the_controllers_are_upgraded_in_the_middle_of_a_pivot() {
     let api_server_etcd = ApiServerEtcd::Relay;
     let fixture =
         Fixture::new(&Options { one_learner: true, api_server_etcd, ..Options::default() });
-    let old = hex(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
+    let old =
+        etcd_operator_bed::digest(&std::fs::read(fixture.bed.layout.bin("etcd-operator")).unwrap());
 
     let verdict = fixture.under_witness(Some(3), light_load, || {
         // The hold keeps the pivot from finishing before the upgrade.
@@ -52,9 +53,4 @@ fn running_keepers(fixture: &Fixture) -> Vec<String> {
     seats
         .map(|m| m["status"]["keeper"]["binary"].as_str().unwrap_or_default().to_owned())
         .collect::<Vec<_>>()
-}
-
-fn hex(content: &[u8]) -> String {
-    use sha2::{Digest as _, Sha256};
-    Sha256::digest(content).iter().map(|b| format!("{b:02x}")).collect()
 }

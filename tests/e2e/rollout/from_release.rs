@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::objects::{NAMESPACE, get, kubectl, object, status};
@@ -151,5 +150,5 @@ fn gauges(fixture: &Fixture) -> BTreeSet<String> {
 
 fn sha256(file: &Path) -> String {
     let content = std::fs::read(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    Sha256::digest(content).iter().map(|byte| format!("{byte:02x}")).collect()
+    etcd_operator_bed::digest(&content)
 }

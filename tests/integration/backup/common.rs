@@ -110,7 +110,7 @@ impl Endpoint for FakeEtcd {
             if self.fails_after.is_some() {
                 return Err(failed("interrupted".into()));
             }
-            let sha256 = digest.iter().map(|byte| format!("{byte:02x}")).collect();
+            let sha256 = etcd_operator_types::hex(&digest);
             Ok(Snapshot { bytes: all.len() as u64, sha256 })
         })
     }

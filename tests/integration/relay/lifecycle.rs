@@ -274,7 +274,7 @@ fn a_record_of_a_restore_moves_a_relay_only_once_the_old_member_has_gone() {
 
     old.stop(Signal::KILL);
     relay.until("it follows the record", |relay| relay.status().cluster_id == Some(new_id.clone()));
-    assert!(relay.log().contains(r#""is_replaced":true"#), "it has waited for the silence");
+    assert!(relay.log().contains(r#""was_silent":false"#), "it has waited for the silence");
 }
 
 #[test]

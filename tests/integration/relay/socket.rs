@@ -1,6 +1,7 @@
 //! An adopted member serves its relay on a Unix socket, which gives no client more than it had.
 
 use std::os::unix::fs::PermissionsExt;
+use std::os::unix::net::UnixListener;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -130,4 +131,25 @@ fn no_other_user_can_connect_to_the_socket() {
     assert!(may_read(0) && !may_read(NOBODY));
     open_to_all(node.socket.parent().unwrap()).unwrap();
     assert!(may_read(NOBODY), "it was not the directory that kept the user out");
+}
+
+#[test]
+#[ignore = "needs etcd and root"]
+fn the_relay_does_not_use_a_socket_on_which_another_user_listens() {
+    let bed = Bed::new();
+    let node = Node::adopt(&bed, cluster(&bed, 1, &[]).remove(0));
+    let replaced = node.socket.with_extension("replaced");
+    let socket = UnixListener::bind(&replaced).unwrap();
+    // The kernel reports the user of the thread that has called listen(2) last.
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            rustix::thread::set_thread_uid(rustix::process::Uid::from_raw(NOBODY)).unwrap();
+            rustix::net::listen(&socket, 16).unwrap();
+        });
+    });
+    std::fs::rename(replaced, &node.socket).unwrap();
+
+    node.member.cut_connections();
+    node.assert_serves(&bed, r#""is_on_socket":false"#);
+    assert!(node.relay.log().contains("another user listens on the socket"));
 }

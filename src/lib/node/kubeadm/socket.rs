@@ -22,9 +22,12 @@ const OTHERS_ANYTHING: u32 = 0o077;
 /// Why the socket cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
-    /// Its directory, or the one above, is not the keeper's alone.
+    /// Its directory is not the keeper's alone.
     #[error("{} is not a directory of this user that is closed to others; remove it", .0.display())]
     NotPrivate(PathBuf),
+    /// Another user could replace its directory. The parent has other files, and must stay.
+    #[error("another user can write to {}; give it to root, with mode 0755", .0.display())]
+    WritableParent(PathBuf),
     /// The file system or a security policy has refused it.
     #[error(transparent)]
     Io(#[from] io::Error),
@@ -57,15 +60,18 @@ impl MemberSocket {
     /// # Errors
     /// When another user could reach the socket, or etcd could not create it.
     pub fn prepare(&self) -> Result<String, SocketError> {
-        // A user who can write to the parent could put another directory in its place.
-        if let Some(parent) = self.dir.parent() {
-            check_closed(parent, &fs::metadata(parent)?, OTHERS_WRITE)?;
+        if let Some(parent) = self.dir.parent()
+            && !is_own_directory(&fs::metadata(parent)?, OTHERS_WRITE)
+        {
+            return Err(SocketError::WritableParent(parent.to_owned()));
         }
         match DirBuilder::new().mode(PRIVATE).create(&self.dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error.into()),
             Ok(()) | Err(_) => {}
         }
-        check_closed(&self.dir, &fs::symlink_metadata(&self.dir)?, OTHERS_ANYTHING)?;
+        if !is_own_directory(&fs::symlink_metadata(&self.dir)?, OTHERS_ANYTHING) {
+            return Err(SocketError::NotPrivate(self.dir.clone()));
+        }
         // etcd exits if it cannot listen, as under a policy that allows files but no sockets.
         remove_if_there(&self.path())?;
         drop(UnixListener::bind(self.path())?);
@@ -81,13 +87,9 @@ impl MemberSocket {
     }
 }
 
-fn check_closed(dir: &Path, metadata: &Metadata, forbidden: u32) -> Result<(), SocketError> {
+fn is_own_directory(metadata: &Metadata, forbidden_mode: u32) -> bool {
     let is_own = metadata.uid() == rustix::process::geteuid().as_raw();
-    if metadata.is_dir() && is_own && metadata.mode() & forbidden == 0 {
-        Ok(())
-    } else {
-        Err(SocketError::NotPrivate(dir.to_owned()))
-    }
+    metadata.is_dir() && is_own && metadata.mode() & forbidden_mode == 0
 }
 
 #[cfg(test)]
@@ -119,6 +121,6 @@ mod tests {
         fs::remove_file(&socket.dir).unwrap();
         assert!(!is_refused());
         set_mode(run.path(), 0o775);
-        assert!(is_refused());
+        assert!(matches!(socket.prepare(), Err(SocketError::WritableParent(_))));
     }
 }

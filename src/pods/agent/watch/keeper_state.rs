@@ -1,12 +1,12 @@
 //! Notices that a keeper has written its state.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use etcd_operator_api::member::EtcdMemberSpec;
 use etcd_operator_client::clock;
 use etcd_operator_node::changes::Changes;
+use etcd_operator_node::files::{Stamp, stamp};
 
 use crate::agent::Agent;
 use crate::mode::Mode;
@@ -17,8 +17,8 @@ const POLL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(super) struct KeeperState {
     path: PathBuf,
-    /// The file's inode and time of change when it was last marked as seen.
-    seen: Option<(u64, i64)>,
+    /// The file's version when it was last marked as seen.
+    seen: Stamp,
     changes: Option<Changes>,
 }
 
@@ -33,7 +33,7 @@ impl KeeperState {
             self.changes = renewed.or_else(|| agent.host.watch(&paths.dir));
         }
         self.path = paths.state();
-        self.seen = self.version();
+        self.seen = stamp(&self.path);
     }
 
     /// Whether a change is reported, and need not be polled for.
@@ -48,13 +48,9 @@ impl KeeperState {
                 Some(changes) if changes.next().await.is_ok() => {}
                 Some(_) | None => clock::sleep(POLL).await,
             }
-            if self.version() != self.seen {
+            if stamp(&self.path) != self.seen {
                 return;
             }
         }
-    }
-
-    fn version(&self) -> Option<(u64, i64)> {
-        std::fs::metadata(&self.path).ok().map(|file| (file.ino(), file.ctime_nsec()))
     }
 }

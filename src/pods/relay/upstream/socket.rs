@@ -7,15 +7,21 @@ use std::path::Path;
 
 use tokio::time::timeout;
 
-use super::link::{Head, Link, Transport};
+use super::link::{DialError, Head, Link, Transport};
 use super::{CALL_TIMEOUT, probe};
 use crate::wire::messages::RangeConsistency;
 use crate::wire::{frame, method};
 
 /// The same member behind its socket, or else the link as it is.
 pub(super) async fn prefer(socket: &Path, over_tls: Link) -> Link {
-    let Ok(direct) = Link::dial_over(&over_tls.url, Transport::Socket(socket)).await else {
-        return over_tls;
+    let direct = match Link::dial_over(&over_tls.url, Transport::Socket(socket)).await {
+        Ok(direct) => direct,
+        Err(error @ DialError::OtherUser) => {
+            tracing::warn!(%error, socket = %socket.display(), "the member's socket is not used");
+            return over_tls;
+        }
+        // An etcd that the keeper has not started has no socket.
+        Err(_) => return over_tls,
     };
     let is_same = (direct.cluster, direct.member) == (over_tls.cluster, over_tls.member);
     if !is_same || is_refused(&direct).await {
@@ -33,6 +39,7 @@ pub(super) async fn prefer(socket: &Path, over_tls: Link) -> Link {
 }
 
 /// Whether etcd denies this link a read, as it does without a user once authentication is enabled.
+/// A read without a response is no denial: each failed probe of the link asks again.
 pub(super) async fn is_refused(link: &Link) -> bool {
     let read = frame::encode(&RangeConsistency { key: probe::KEY.into(), serializable: true });
     let response = timeout(CALL_TIMEOUT, link.call(&Head::own(method::RANGE), read)).await;

@@ -253,8 +253,8 @@ impl View {
             .filter(|lineage| self.config.cluster_id == id && *lineage > self.state.lineage);
         if is_gone && let Some(lineage) = by_record.map(|record| record.lineage).or(by_agent) {
             if self.state.cluster_id != id {
-                let is_replaced = !self.is_silent();
-                tracing::info!(%cluster, lineage, is_replaced, "following the cluster's successor");
+                let was_silent = self.is_silent();
+                tracing::info!(%cluster, lineage, was_silent, "following the cluster's successor");
             }
             (self.state.cluster_id, self.state.lineage) = (id, lineage);
         }
