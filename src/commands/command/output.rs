@@ -49,6 +49,14 @@ pub fn one_line(text: &str) -> String {
     text.replace(char::is_control, " ")
 }
 
+/// Joins a subject and its detail with a colon. An object's status may lack either of them.
+pub fn with_detail(subject: &str, detail: &str) -> String {
+    match (subject, detail) {
+        ("", text) | (text, "") => text.to_owned(),
+        _ => format!("{subject}: {detail}"),
+    }
+}
+
 /// Escapes the control characters with which text from an API object or a file could command a
 /// terminal. The escapes are JSON's, so JSON keeps its meaning.
 pub fn printable(text: &str) -> String {

@@ -18,7 +18,7 @@ use etcd_operator_client::clock;
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::moment::To;
-use etcd_operator_command::output::errln;
+use etcd_operator_command::output::{errln, with_detail};
 use etcd_operator_command::timeout::parse_seconds;
 use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
@@ -35,7 +35,7 @@ use super::wait::{Operation, WAITING_FOR_CONTROLLER, follow};
 /// half of that within a day.
 const RESTORE_REVISION_JUMP: u64 = 500_000_000;
 const API_IS_DOWN: &str =
-    "the Kubernetes API does not respond, which is expected while its data is replaced";
+    "the Kubernetes API does not respond; that is expected while its data is replaced";
 
 /// How a restore finished.
 #[derive(Debug, PartialEq, Eq)]
@@ -336,7 +336,7 @@ fn progress(
         Some(status) if status.reason.is_empty() => {
             Operation::Pending(WAITING_FOR_CONTROLLER.into())
         }
-        Some(status) => Operation::Pending(format!("{}: {}", status.reason, status.message)),
+        Some(status) => Operation::Pending(with_detail(&status.reason, &status.message)),
         None if data == ApiData::Original => Operation::Done(Outcome::Abandoned(
             "the restore was cancelled; nothing was changed".into(),
         )),

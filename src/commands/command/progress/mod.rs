@@ -28,6 +28,7 @@
 pub mod checklist;
 pub mod screen;
 
+use std::collections::HashSet;
 use std::time::Duration;
 
 use etcd_operator_client::clock::{self, Instant};
@@ -57,6 +58,8 @@ pub struct Follower {
     poll: Poll,
     print: fn(Duration, &str),
     printed_at: Instant,
+    /// The values of `waiting_for` that have been printed in full.
+    explained: HashSet<String>,
     /// What the command is waiting for. It is printed after each silence.
     pub waiting_for: String,
 }
@@ -71,6 +74,7 @@ impl Follower {
             poll: Poll::Due,
             print: |_, _| {},
             printed_at: clock::instant(),
+            explained: HashSet::new(),
             waiting_for: String::new(),
         }
     }
@@ -101,7 +105,7 @@ impl Follower {
     /// Waits until the next poll is due, regardless of the timeout.
     pub async fn pause(&mut self) {
         if self.is_silent() && !self.waiting_for.is_empty() {
-            self.print(&self.waiting_for.clone());
+            self.print_wait(&self.waiting_for.clone());
         }
         let result = if self.poll == Poll::Failed { Err(()) } else { Ok(()) };
         self.poll = Poll::Due;
@@ -137,9 +141,16 @@ impl Follower {
     /// Records what the command is waiting for, and prints it if it has changed.
     pub fn show(&mut self, waiting_for: String) {
         if !waiting_for.is_empty() && waiting_for != self.waiting_for {
-            self.print(&waiting_for);
+            self.print_wait(&waiting_for);
         }
         self.waiting_for = waiting_for;
+    }
+
+    /// What follows a semicolon is detail or advice, and is printed only once.
+    fn print_wait(&mut self, waiting_for: &str) {
+        let is_new = self.explained.insert(waiting_for.to_owned());
+        let summary = waiting_for.split_once("; ").map_or(waiting_for, |(summary, _)| summary);
+        self.print(if is_new { waiting_for } else { summary });
     }
 }
 
@@ -190,13 +201,13 @@ mod tests {
         let mut follower = Follower::new(Duration::MAX)
             .every(Duration::ZERO)
             .printing(|_, text| PRINTED.with_borrow_mut(|all| all.push(text.to_owned())));
-        for text in ["a", "a", "b"] {
+        for text in ["a; why", "a; why", "b", "a; why"] {
             assert!(follower.next_poll().await);
             follower.show(text.into());
         }
         follower.waiting_for = "c".into();
         follower.pause().await;
-        assert_eq!(PRINTED.take(), ["a", "b"]);
+        assert_eq!(PRINTED.take(), ["a; why", "b", "a"]);
         follower.printed_at -= MAX_SILENCE;
         follower.pause().await;
         follower.pause().await;

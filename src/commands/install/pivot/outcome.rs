@@ -6,6 +6,7 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::EtcdClusterStatus;
 use etcd_operator_api::condition::{ConditionReason, ConditionType, is_true};
 use etcd_operator_client::clock;
+use etcd_operator_command::output::with_detail;
 use etcd_operator_command::progress::BlockTimer;
 use etcd_operator_types::{HoldReason, PivotPhase};
 
@@ -92,7 +93,7 @@ impl OutcomeTracker {
         let phase = status.pivot.as_ref().map(|pivot| pivot.phase.as_str()).unwrap_or_default();
         let detail = if status.message.is_empty() { &status.reason } else { &status.message };
         self.boot_stopped = is_boot_stopped(cluster);
-        self.waiting_for = format!("{phase}: {detail}");
+        self.waiting_for = with_detail(phase, detail);
         self.finished(cluster, &status).or_else(|| {
             let is_blocked = self.block.observe(&status.reason, clock::instant(), grace_period);
             is_blocked

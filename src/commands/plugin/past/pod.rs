@@ -162,7 +162,8 @@ fn container(name: &str, image: Option<&str>, memory: &str, mut mounts: Vec<Valu
         "image": image,
         "imagePullPolicy": "IfNotPresent",
         "workingDir": WORK,
-        "resources": {"requests": {"cpu": "100m", "memory": "16Mi"}, "limits": {"memory": memory}},
+        // With any request, the kubelet would reject the pod on a node that other pods have filled.
+        "resources": {"requests": {"cpu": "0", "memory": "0"}, "limits": {"memory": memory}},
         "securityContext": {
             "runAsUser": 0,
             "allowPrivilegeEscalation": false,

@@ -5,6 +5,7 @@ use std::fmt::Debug;
 
 use etcd_operator_client::{ApiServers, ClientOptions};
 use etcd_operator_command::api_error::describe;
+use etcd_operator_command::output::with_detail;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -73,7 +74,7 @@ impl<'a> Session<'a> {
         while follower.next_poll().await {
             follower.waiting_for = match attempt().await {
                 Ok(()) => return Ok(()),
-                Err(Pending::NotYet(why)) => format!("waiting for {goal}: {why}"),
+                Err(Pending::NotYet(why)) => with_detail(&format!("waiting for {goal}"), &why),
                 Err(Pending::Blocked(why)) => return Err(failed(why)),
             };
         }
