@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_secs(900);
 
 #[test]
 #[ignore = "needs a test bed"]
-fn bootkubes_request_gives_a_cluster_that_scales_heals_and_restores() {
+fn a_pivoted_cluster_scales_heals_and_restores() {
     let mut user = User::with_release_files();
     let nodes = user.fixture.bed.options().all();
     // The bed has done this for cp1, and the operator will do it for cp3.
