@@ -11,6 +11,10 @@ obstacle_to() {
         ip) tests/packages.sh iproute2 ;;
         'Kubernetes 1.3'[034]) command -v micromamba > /dev/null || echo "micromamba, which downloads it, is not on the PATH" ;;
         "Debian's etcd" | Prometheus | kind) command -v apt-get > /dev/null || echo "apt-get, which downloads it, is missing" ;;
+        'a real host')
+            [ "$(uname -m)" = x86_64 ] || echo "Debian has user-mode Linux only for x86"
+            tests/machine.sh root && tests/packages.sh mmdebstrap e2fsprogs jq
+            ;;
         Git | 'release '*) git cat-file -e '90f1caf^{commit}' 2> /dev/null || echo "this is not a Git clone with the whole history" ;;
     esac
 }
@@ -31,6 +35,10 @@ provide() {
         "bootkube's step") install_tool bootkube-step ;;
         age | helm | Prometheus) install_tool "${1,}" ;;
         kind) for name in kind kind-host kind-node; do install_tool "$name"; done ;;
+        'a real host')
+            for name in user-mode-linux real-host kubernetes etcd etcd-of-kubeadm; do install_tool "$name"; done
+            build_package
+            ;;
         'a test bed')
             for name in etcd Kubernetes helm 'an object store'; do provide "$name"; done
             install_tool etcd-of-kubeadm
@@ -41,6 +49,7 @@ provide() {
 }
 
 install_tool() { tests/tools.sh "$@"; }
+build_package() { env -u IMAGE -u ARCHS -u DIST_DIR deploy/dist.sh; }
 
 # usage: needs_of SELECTION
 needs_of() { cut -f 5 "$1" | tr , '\n' | sed '/^$/d' | sort -u; }
@@ -49,6 +58,8 @@ needs_of() { cut -f 5 "$1" | tr , '\n' | sed '/^$/d' | sort -u; }
 verify_needs() (
     # shellcheck disable=SC2317,SC2329 # provide calls it.
     install_tool() { :; }
+    # shellcheck disable=SC2317,SC2329 # provide calls it.
+    build_package() { :; }
     provide_all "$1"
 )
 

@@ -6,6 +6,7 @@
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|lychee|mdbook|nextest|deny|mutants|prometheus|zig
 #        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
 #        tools.sh kind|kind-host|kind-node   kind, and the root file systems of tests/kind/host.sh
+#        tools.sh real-host|user-mode-linux  the root file system and the kernel of tests/real-host/host.sh
 #        tools.sh etcd-of-kubeadm        the etcd that the default version of kubeadm runs
 #        tools.sh release [RELEASE]      the binary, deploy/ and crds/ of a release, by version or commit (default: 0.1.0)
 set -euo pipefail
@@ -56,11 +57,17 @@ from_debian() {
 }
 
 # usage: debian_root PACKAGE...   A minimal Debian 13, on which kind's node image is based too, with these packages.
-debian_root() {
+debian_root() { bootstrap_debian trixie essential "$@"; }
+
+# usage: bootstrap_debian SUITE VARIANT PACKAGE...
+bootstrap_debian() {
+    local checks_expiry=true
     tests/packages.sh mmdebstrap debian-archive-keyring
     mkdir -p "$prefix"
+    # mmdebstrap ignores the machine's settings of apt, and a machine whose mirror is a snapshot has turned this one off.
+    eval "$(apt-config shell checks_expiry Acquire::Check-Valid-Until/b)"
     # In a mount namespace, so that an interruption leaves nothing mounted in the cache.
-    unshare --mount mmdebstrap --variant=essential --include="$*" trixie "$prefix/bin"
+    unshare --mount mmdebstrap --aptopt="Acquire::Check-Valid-Until $checks_expiry" --variant="$2" --include="${*:3}" "$1" "$prefix/bin"
 }
 
 # usage: from_git COMMIT PROFILE DIRECTORY   Cargo builds that profile into that directory.
@@ -134,6 +141,11 @@ case ${1:-} in
     kind) once kind-0.33.0 from_go sigs.k8s.io/kind@v0.33.0 ;;
     kind-host) once kind-host-13 debian_root docker.io docker-cli make mount ;;
     kind-node) once kind-node-13 debian_root systemd containerd containernetworking-plugins catatonit iptables iproute2 mount procps curl ;;
+    real-host)
+        once real-host-13 debian_root systemd-sysv udev dbus kmod apparmor containerd catatonit iptables iproute2 mount procps openssl
+        ;;
+    # Older kernels lack the mode that runs without ptrace, and are too slow.
+    user-mode-linux) once user-mode-linux bootstrap_debian sid extract user-mode-linux ;;
     zig) once zig-0.14.1 from_conda zig=0.14.1 ;;
     release) release "${2:-90f1caf}" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;

@@ -16,6 +16,7 @@ mod kubeadm_pivot;
 mod maintenance;
 mod pivot;
 mod power_cuts;
+mod real_host;
 mod rebuild;
 mod recovery;
 mod relay;

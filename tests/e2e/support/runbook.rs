@@ -126,7 +126,9 @@ impl Runbook {
             .map(str::trim)
     }
 
-    fn filled(&self, commands: &[&str], placeholders: &[(&str, &str)]) -> String {
+    /// Some of its commands, with the placeholders replaced.
+    #[must_use]
+    pub fn filled(&self, commands: &[&str], placeholders: &[(&str, &str)]) -> String {
         for command in commands {
             // A line of a code block may end in a comment.
             let is_command = |line: &str| {
