@@ -4,6 +4,7 @@
 
 use std::path::Path;
 
+use etcd_operator_node::contract::API_SERVER_PKI;
 use etcd_operator_node::kubeadm::expiry::{self, CertificateFile, Kind};
 use etcd_operator_node::kubeadm::{Manifest, decode_yaml};
 use etcd_operator_plan::diagnosis::{Certificate, Facts, Signer};
@@ -39,7 +40,7 @@ pub(crate) fn add(machine: &Machine, facts: &mut Facts) -> Vec<String> {
         named_by(etcd, "peer-cert-file", of_members),
         named_by(etcd, "trusted-ca-file", Signer::Itself),
         named_by(etcd, "peer-trusted-ca-file", Signer::Itself),
-        named_by(api_server, "etcd-certfile", installer),
+        named_by(api_server, "etcd-certfile", installer).map(credit_boot),
         named_by(api_server, "tls-cert-file", installer),
         named_by(api_server, "etcd-cafile", Signer::Itself),
     ];
@@ -67,6 +68,13 @@ fn named_by(program: Option<&Program>, flag: &str, signer: Signer) -> Option<Fou
     // chain, which is valid only until its earliest expiry.
     let expires_at = if signer == Signer::Itself { all.max() } else { all.min() };
     Some(Found { path: file.shown, expires_at, signer })
+}
+
+/// The operator renews the API server's certificate for etcd if `boot` has issued it.
+fn credit_boot(found: Found) -> Found {
+    let is_of_boot =
+        Path::new(&found.path).parent().is_some_and(|dir| dir.ends_with(API_SERVER_PKI));
+    if is_of_boot { Found { signer: Signer::Operator, ..found } } else { found }
 }
 
 /// kubeadm's certificates, if it has set up this machine's API server, even if etcd is external.

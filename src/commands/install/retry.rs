@@ -5,46 +5,14 @@
 //! gave up would report a failure while the controller carries out the pivot or the adoption.
 
 use std::fmt::Debug;
-use std::time::Duration;
 
 use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterSpec};
-use etcd_operator_client::clock;
-use etcd_operator_client::retry::{ApiFailure, pauses};
+pub(crate) use etcd_operator_client::retry::retried;
 use kube::api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions};
 use kube::core::Status;
 use kube::{Api, Resource, ResourceExt as _};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-
-/// A failure is final once this time has passed since the first attempt.
-const RETRY_LIMIT: Duration = Duration::from_secs(30);
-
-/// Sends a request that does no harm if it is executed twice.
-///
-/// If the first attempt's connection is refused, nothing was executed, and that error is returned
-/// at once.
-pub(crate) async fn retried<T, F: Future<Output = kube::Result<T>>>(
-    request: impl Fn() -> F,
-) -> kube::Result<T> {
-    let started = clock::instant();
-    let mut pauses = pauses();
-    let mut was_interrupted = false;
-    loop {
-        let error = match request().await {
-            Ok(response) => return Ok(response),
-            Err(error) => error,
-        };
-        let failure = ApiFailure::of(&error);
-        was_interrupted |= failure == ApiFailure::Interrupted;
-        // A server that has closed a connection may be restarting. If it is unavailable from the
-        // start, the user should hear that at once.
-        let is_down = failure == ApiFailure::Unavailable && !was_interrupted;
-        if !failure.is_transient() || is_down || started.elapsed() >= RETRY_LIMIT {
-            return Err(error);
-        }
-        clock::sleep(pauses.next_pause()).await;
-    }
-}
 
 /// The result of [`create`].
 pub(crate) enum Creation {

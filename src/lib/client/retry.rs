@@ -41,6 +41,8 @@ impl ApiFailure {
         match code {
             429 => Self::Throttled,
             500.. if etcd::is_of_election(message) => Self::Interrupted,
+            // The API server closes its connections to the kubelets when it loads a renewed certificate.
+            500.. if message.contains("use of closed network connection") => Self::Interrupted,
             500.. => Self::Unavailable,
             _ => Self::Refused,
         }
@@ -80,6 +82,39 @@ pub(crate) enum NoResponse {
 #[must_use]
 pub fn pauses() -> Pauses {
     Pauses::doubling(Duration::from_millis(250), MAX_PAUSE)
+}
+
+/// A failure is final once this time has passed since the first attempt.
+const RETRY_LIMIT: Duration = Duration::from_secs(30);
+
+/// Sends a request that does no harm if it is executed twice.
+///
+/// If the first attempt's connection is refused, nothing was executed, and that error is returned
+/// at once.
+///
+/// # Errors
+/// That of the last attempt.
+pub async fn retried<T, F: Future<Output = kube::Result<T>>>(
+    request: impl Fn() -> F,
+) -> kube::Result<T> {
+    let started = clock::instant();
+    let mut pauses = pauses();
+    let mut was_interrupted = false;
+    loop {
+        let error = match request().await {
+            Ok(response) => return Ok(response),
+            Err(error) => error,
+        };
+        let failure = ApiFailure::of(&error);
+        was_interrupted |= failure == ApiFailure::Interrupted;
+        // A server that has closed a connection may be restarting. If it is unavailable from the
+        // start, the user should hear that at once.
+        let is_down = failure == ApiFailure::Unavailable && !was_interrupted;
+        if !failure.is_transient() || is_down || started.elapsed() >= RETRY_LIMIT {
+            return Err(error);
+        }
+        clock::sleep(pauses.next_pause()).await;
+    }
 }
 
 /// Whether a request failed because the API server took too long or shed load.
@@ -211,6 +246,7 @@ mod tests {
             (500, "etcdserver: leader changed", ApiFailure::Interrupted),
             (500, "code = Unknown desc = raft proposal dropped", ApiFailure::Interrupted),
             (500, "etcdserver: no leader", ApiFailure::Interrupted),
+            (500, "write tcp: use of closed network connection", ApiFailure::Interrupted),
             (
                 500,
                 "etcdserver: request timed out, possibly due to previous leader failure",

@@ -13,6 +13,7 @@ fn a_pivoted_cluster_renews_its_certificates_and_comes_back_after_all_have_expir
     pivot_as_in_the_readme(&host);
     host.write("day-0");
     host.until("kubectl etcd backups | grep 'to now'");
+    let first_day = host.run("date --iso-8601=seconds");
     let api_server = host.run("pgrep -x kube-apiserver");
 
     host.move_clock(300);
@@ -30,7 +31,7 @@ fn a_pivoted_cluster_renews_its_certificates_and_comes_back_after_all_have_expir
     host.write("day-400");
     assert_eq!(host.run("pgrep -x kube-apiserver"), api_server);
     host.until("kubectl etcd status && etcd-operator doctor");
-    host.run("kubectl etcd at 399d -- kubectl get configmap day-0");
+    host.run(&format!("kubectl etcd at {first_day} -- kubectl get configmap day-0"));
     host.undelete_from_backup("day-0");
     host.assert_confined_without_denial();
 
@@ -38,9 +39,8 @@ fn a_pivoted_cluster_renews_its_certificates_and_comes_back_after_all_have_expir
     host.power_on(800);
     let diagnosis = host.attempt("etcd-operator doctor");
     assert_eq!(diagnosis.exit_code, 3);
-    for cause in ["expired", "the kubelet does not run"] {
-        assert!(diagnosis.output.contains(cause), "doctor does not say {cause:?}");
-    }
+    assert!(diagnosis.output.contains("on this machine: the kubelet does not start"));
+    assert!(!diagnosis.output.contains("the tool that issued it"), "`boot` has issued it");
     follow_the_runbook(&host);
     host.write("day-800");
     host.until("kubectl etcd status && etcd-operator doctor");

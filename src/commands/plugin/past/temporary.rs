@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use etcd_operator_client::ApiServers;
-use etcd_operator_client::retry::ApiFailure;
+use etcd_operator_client::retry::{ApiFailure, retried};
 use etcd_operator_command::api_error::is_of_webhook;
 use etcd_operator_command::output::errln;
 use etcd_operator_command::progress::Follower;
@@ -186,8 +186,8 @@ impl<'a> Temporary<'a> {
 
     /// What is missing until all containers run. Fails if one cannot start, or has ended.
     async fn waits_for(&self) -> Result<Option<String>, KubectlError> {
-        let pod =
-            self.api.get(&self.name).await.map_err(|error| self.session.explain("pods", error))?;
+        let pod = retried(|| self.api.get(&self.name)).await;
+        let pod = pod.map_err(|error| self.session.explain("pods", error))?;
         let status = pod.status.unwrap_or_default();
         let all = [status.init_container_statuses, status.container_statuses];
         let mut waiting = None;
@@ -239,7 +239,7 @@ impl<'a> Temporary<'a> {
         // Read the whole log. With `tailLines` the kubelet counts the pieces of a long line, so the
         // result could start in the middle of the answer.
         let params = LogParams { container: Some(container.into()), ..LogParams::default() };
-        let log = self.api.logs(&self.name, &params).await;
+        let log = retried(|| self.api.logs(&self.name, &params)).await;
         let log = log.map_err(|error| self.session.explain("pods", error))?;
         let skipped = log.lines().count().saturating_sub(lines);
         Ok(Vec::from_iter(log.lines().skip(skipped)).join("\n"))

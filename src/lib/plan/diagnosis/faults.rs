@@ -7,7 +7,7 @@ use super::Severity::{Critical, Warning};
 use super::recovery::{
     SALVAGE, can_salvage, how_to_repair_data, how_to_replace, how_to_start, others_serve,
 };
-use super::{Disk, FIX, Facts, Fault, Finding, Node, Problem, Repair, Starter, quorum};
+use super::{Disk, FIX, Facts, Fault, Finding, Node, Problem, Repair, Signer, Starter, quorum};
 
 /// The texts about one fault.
 struct Explanation {
@@ -30,7 +30,7 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
 }
 
 fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
-    let Explanation { why, next } = match (fault, stopped_kubelet(node)) {
+    let Explanation { why, next } = match (fault, stopped_kubelet(facts, node)) {
         // These are the last words of a pod that has ended, and may be much older than the outage.
         (Fault::Logged(_) | Fault::Keeper { .. }, Some(kubelet)) => {
             let last = explain(facts, node, fault);
@@ -202,12 +202,20 @@ fn remedy(error: &str) -> &'static str {
 }
 
 /// A kubelet that would have to start etcd's pod, and does not run.
-fn stopped_kubelet(node: &Node) -> Option<Explanation> {
-    if node.has_kubelet || node.process.is_some() {
+fn stopped_kubelet(facts: &Facts, node: &Node) -> Option<Explanation> {
+    // systemd restarts such a kubelet every ten seconds, so its process proves nothing.
+    let has_expired = facts.certificates.iter().any(|certificate| {
+        certificate.signer == Signer::Kubelet && certificate.expires <= facts.now
+    });
+    if node.has_kubelet && !has_expired || node.process.is_some() {
         return None;
     }
     match &node.starter {
         Starter::Unit(_) | Starter::Other => None,
+        _ if has_expired => Some(Explanation {
+            why: "the kubelet does not start with an expired certificate".into(),
+            next: "see docs/runbooks/certificates-expired.md#the-kubelets-certificate".into(),
+        }),
         Starter::Kubelet(manifest) if manifest.contains("/rancher/rke2/") => Some(Explanation {
             why: "RKE2's kubelet does not run".into(),
             next: "run `systemctl status rke2-server`, and run `systemctl start rke2-server`"
@@ -252,7 +260,7 @@ fn unexplained(facts: &Facts, node: &Node) -> Explanation {
         Starter::Other => {
             Explanation { why: "no error was found in its files".into(), next: how_to_start(node) }
         }
-        _ if let Some(kubelet) = stopped_kubelet(node) => kubelet,
+        _ if let Some(kubelet) = stopped_kubelet(facts, node) => kubelet,
         _ => Explanation {
             why: no_error.into(),
             next: "look for etcd in the kubelet's log; its image may be missing".into(),
