@@ -2,15 +2,14 @@
 # A machine with a kernel and a clock of its own: Debian 13 with systemd, cgroup v2, AppArmor, containerd and kubeadm, on user-mode Linux.
 # It has no route to anywhere, and changes nothing on this machine. It has one slow CPU, so run nothing beside it.
 #
-# usage: host.sh run DIRECTORY   Creates the disk there, and prints "ready". Each line of its input, DAYS [KERNEL_ARGUMENT...], then
-#                                waits until the guest is off, and boots it with a clock that is so many days ahead. At the end of its
-#                                input it kills the guest, and removes the directory.
+# usage: host.sh run   Creates target/real-host with the disk, and prints "ready". For each number on its input, it then waits until
+#                      the guest is off, and boots it with a clock that is so many days ahead. At SIGTERM or the end of its input, it
+#                      kills the guest and removes the directory.
 #
-# The guest has DIRECTORY/shared as /host, and runs the scripts that appear there: see guest/usr/local/sbin/serve-requests.
+# The guest has target/real-host/shared as /host, and runs the scripts that appear there: see guest/usr/local/sbin/serve-requests.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-directory=${2:-}
-launcher=
+directory=$PWD/target/real-host
 
 create_disk() {
     local debian kernel kubernetes root=$directory/root
@@ -29,6 +28,7 @@ create_disk() {
     tests/kubeadm-images.sh "$directory/shared/images" "$debian/usr/bin/catatonit" "$(tests/tools.sh etcd)"
 }
 
+# usage: boot MICROSECONDS_SINCE_1970
 # The kernel needs the C library of its own Debian release, and keeps the guest's memory in a file of /dev/shm.
 boot() {
     local kernel root=$directory/kernel
@@ -41,38 +41,39 @@ boot() {
     mount --mkdir -t tmpfs -o size=4G memory "$root/dev/shm"
     cp -a /dev/{null,urandom} "$root/dev/"
     exec env -i HOME=/ "$(command -v chroot)" "$root" /usr/bin/linux.uml mem=3G ubd0=/machine/disk root=/dev/ubda rw seccomp=on \
-        hostfs=/machine/shared con=null con0=null,fd:1 security=apparmor "$@"
+        hostfs=/machine/shared con=null con0=null,fd:1 security=apparmor "systemd.clock_usec=$1"
 }
 
 remove() {
     trap '' INT TERM
-    if [ -n "$launcher" ]; then
-        pkill -KILL --parent "$launcher" || true
-        wait "$launcher" || true
-    fi
+    local launcher
+    for launcher in $(jobs -pr); do kill -KILL "$launcher" || true; done
+    # Otherwise the shell would report the kill.
+    wait 2> /dev/null
     rm -rf "$directory"
 }
 
 run() {
-    local days arguments
+    local days
+    mkdir -p target
+    exec 9> "$directory.lock"
+    flock --nonblock 9 || { echo "another real host runs in $directory" >&2; exit 1; }
     rm -rf "$directory"
-    mkdir -p "$directory"
+    mkdir "$directory"
     trap remove EXIT
     trap 'exit 130' INT TERM
     create_disk
     echo ready
-    while read -r days arguments; do
-        [ -z "$launcher" ] || wait "$launcher"
-        unshare --mount --net --ipc --pid --kill-child tests/real-host/host.sh boot "$directory" \
-            "systemd.clock_usec=$(date --date "$days days" +%s%6N) $arguments" \
-            >> "$directory/console.log" 2>&1 < /dev/null &
-        launcher=$!
+    while read -r days; do
+        wait
+        unshare --mount --net --ipc --pid --kill-child tests/real-host/host.sh boot "$(date --date "$days days" +%s%6N)" \
+            >> "$directory/console.log" 2>&1 < /dev/null 9>&- &
     done
 }
 
-case ${1:-}:$directory in
-    run:/?*) run ;;
+case ${1:-} in
+    run) run ;;
     # This is a stage of `run`. Outside of its namespaces it would change the machine.
-    boot:/?*) [ $$ = 1 ] && boot "${@:3}" ;;
-    *) echo "usage: host.sh run ABSOLUTE_DIRECTORY" >&2; exit 2 ;;
+    boot) [ $$ = 1 ] && boot "$2" ;;
+    *) echo "usage: host.sh run" >&2; exit 2 ;;
 esac

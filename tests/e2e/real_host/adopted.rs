@@ -34,7 +34,8 @@ fn an_adopted_member_comes_back_after_a_kill_for_memory_and_after_a_reboot() {
     host.run("etcd-operator release --allow-pause");
     assert_eq!(host.run("sha256sum /etc/kubernetes/manifests/etcd.yaml"), manifest);
     host.run("kubectl get configmap before-{adoption,kill,reboot,release}");
-    host.run("etcd-operator doctor");
+    host.until("etcd-operator doctor");
+    host.assert_no_denial();
 }
 
 /// With cgroup v2 the kernel kills all processes of the container, so the keeper dies with etcd.

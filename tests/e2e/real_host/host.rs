@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use etcd_operator_bed::Layout;
-use etcd_operator_bed::cmd::wait_for;
+use etcd_operator_bed::cmd::{succeeds, wait_for};
 
 use crate::support::runbook::Runbook;
 
@@ -39,7 +39,7 @@ impl Host {
         let checkout = Layout::find(None).unwrap().checkout;
         let directory = checkout.join("target/real-host");
         let mut script = Command::new(checkout.join("tests/real-host/host.sh"));
-        script.arg("run").arg(&directory).stdin(Stdio::piped()).stdout(Stdio::piped());
+        script.arg("run").stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = script.spawn().unwrap();
         let first_line = BufReader::new(process.stdout.take().unwrap()).lines().next();
         let mut host = Self { checkout, directory, process, created: Instant::now() };
@@ -97,8 +97,9 @@ impl Host {
 
     fn request(&self, script: &str) -> Result<Outcome, String> {
         let status = self.shared("status");
-        fs::write(self.shared("request.new"), script).unwrap();
-        fs::rename(self.shared("request.new"), self.shared("request")).unwrap();
+        fs::write(self.shared("request.new"), script)
+            .and_then(|()| fs::rename(self.shared("request.new"), self.shared("request")))
+            .map_err(|error| format!("the host is gone: {error}"))?;
         let deadline = Instant::now() + LIMIT;
         while !status.exists() {
             if Instant::now() > deadline {
@@ -152,6 +153,11 @@ impl Host {
     pub fn assert_confined_without_denial(&self) {
         let profiles = self.run("cat /proc/$(pgrep -of 'etcd-operator agent')/attr/current");
         assert!(profiles.contains("(enforce)"), "{profiles}");
+        self.assert_no_denial();
+    }
+
+    /// Checks that AppArmor has denied nothing since this boot.
+    pub fn assert_no_denial(&self) {
         assert_eq!(self.run(r#"journalctl -k | { grep 'apparmor="DENIED"' || true; }"#), "");
     }
 
@@ -178,6 +184,8 @@ impl Drop for Host {
     fn drop(&mut self) {
         if std::thread::panicking() {
             self.keep_logs();
+            // The script does not read its input while it waits for a shutdown, which may hang.
+            succeeds(&["kill", &self.process.id().to_string()]);
         }
         // Waiting closes the script's input, at which it removes the host.
         let removal = self.process.wait();

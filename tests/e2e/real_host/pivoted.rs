@@ -39,8 +39,9 @@ fn a_pivoted_cluster_renews_its_certificates_and_comes_back_after_all_have_expir
     host.power_on(800);
     let diagnosis = host.attempt("etcd-operator doctor");
     assert_eq!(diagnosis.exit_code, 3);
-    assert!(diagnosis.output.contains("on this machine: the kubelet does not start"));
-    assert!(!diagnosis.output.contains("the tool that issued it"), "`boot` has issued it");
+    assert!(diagnosis.output.contains("the kubelet does not start with an expired certificate"));
+    // The operator renews the API server's certificate for etcd, and kubeadm all others.
+    assert!(!diagnosis.output.contains("the tool that issued it"));
     follow_the_runbook(&host);
     host.write("day-800");
     host.until("kubectl etcd status && etcd-operator doctor");
@@ -88,7 +89,7 @@ fn follow_the_runbook(host: &Host) {
         rm {KUBELET_CERTIFICATE}
         systemctl restart kubelet"
     ));
-    host.until(&format!("pgrep -x etcd\n{}", recover("$recover inspect")));
+    host.until(&format!("pgrep -x etcd\n{} | grep 'has quorum'", recover("$recover inspect")));
 
     host.run("kubeadm certs renew all; pkill -x 'kube-(apiserver|controller|scheduler)' || true");
     host.until(&is_valid_for_300_days(KUBELET_CERTIFICATE));

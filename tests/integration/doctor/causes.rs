@@ -156,6 +156,29 @@ fn a_mount_that_is_read_only_for_the_command_alone_is_no_finding() {
 
 #[test]
 #[ignore = "needs etcd and root"]
+fn an_expired_kubelet_is_named_but_hides_no_error_of_etcd_while_it_runs() {
+    let mut cluster = Cluster::start(1, &[]);
+    let member = &mut cluster.members[0];
+    member.stop();
+    member.flags.push("--experimental-removed-long-ago".into());
+    super::node::crash(member);
+    show_init(member);
+    let mut expired = rcgen::CertificateParams::default();
+    expired.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let certificate = expired.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+    member.write("etc/kubernetes/rotated.pem", &certificate.pem());
+    let kubeconfig = json!({"users": [{"user": {"client-certificate": "rotated.pem"}}]});
+    member.write("etc/kubernetes/kubelet.conf", &kubeconfig.to_string());
+
+    let cause = "the kubelet does not start with an expired certificate";
+    member.doctor(&[]).says(&[&format!("{cause}. From before that")]);
+    let _kubelet = idle(member, "kubelet", "", "cp1");
+    let doubt = format!("That may be old, because {cause}");
+    member.doctor(&[]).says(&["on this machine: its log says", &doubt]);
+}
+
+#[test]
+#[ignore = "needs etcd and root"]
 fn an_api_server_without_a_process_is_named_with_its_last_error() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];

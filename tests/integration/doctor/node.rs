@@ -23,7 +23,7 @@ fn static_pod(member: &Member, name: &str, flags: &[String]) {
 }
 
 /// Starts etcd as its pod would be, and leaves its log where the runtime does.
-fn crash(member: &mut Member) {
+pub(super) fn crash(member: &mut Member) {
     static_pod(member, "etcd", &member.flags);
     let log = member.fail_to_start();
     let lines =

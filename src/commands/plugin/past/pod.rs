@@ -1,7 +1,7 @@
 //! The pod of a temporary API server and its etcd.
 //!
 //! It has a network of its own and listens only on loopback. None of the cluster's certificates,
-//! tokens or roles opens it. It requests almost nothing, so that a node under pressure ends it first.
+//! tokens or roles opens it. It requests nothing, so that a node under pressure ends it first.
 //!
 //! The init container `prepare` writes etcd's data and the server's certificate to a shared directory,
 //! from which `etcd` and `kube-apiserver` start. A summary reads no objects, and needs only `prepare`.

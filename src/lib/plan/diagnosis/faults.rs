@@ -34,9 +34,17 @@ fn finding(facts: &Facts, node: &Node, fault: &Fault) -> Finding {
         // These are the last words of a pod that has ended, and may be much older than the outage.
         (Fault::Logged(_) | Fault::Keeper { .. }, Some(kubelet)) => {
             let last = explain(facts, node, fault);
-            Explanation {
-                why: format!("{}. From before that, {}", kubelet.why, last.why),
-                next: format!("{}. If etcd then fails again: {}", kubelet.next, last.next),
+            if node.has_kubelet {
+                // A kubelet that started before its certificate expired still runs static pods.
+                Explanation {
+                    why: format!("{}. That may be old, because {}", last.why, kubelet.why),
+                    next: format!("{}. For the kubelet, {}", last.next, kubelet.next),
+                }
+            } else {
+                Explanation {
+                    why: format!("{}. From before that, {}", kubelet.why, last.why),
+                    next: format!("{}. If etcd then fails again: {}", kubelet.next, last.next),
+                }
             }
         }
         _ => explain(facts, node, fault),
@@ -201,7 +209,7 @@ fn remedy(error: &str) -> &'static str {
     }
 }
 
-/// A kubelet that would have to start etcd's pod, and does not run.
+/// A kubelet that would have to start etcd's pod, and does not run or cannot start again.
 fn stopped_kubelet(facts: &Facts, node: &Node) -> Option<Explanation> {
     // systemd restarts such a kubelet every ten seconds, so its process proves nothing.
     let has_expired = facts.certificates.iter().any(|certificate| {
