@@ -88,7 +88,7 @@ enum Verb {
     /// Replace the cluster's data with a backup.
     ///
     /// The Kubernetes API stays available while the backup is verified and the members on the other
-    /// nodes are removed. It is then unavailable for about half a minute and returns with the data of the
+    /// nodes are removed. It is then unavailable while etcd restarts, and returns with the data of the
     /// backup. The old data is archived on one node.
     #[command(after_long_help = "Exit codes:
   0  Restored
