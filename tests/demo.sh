@@ -47,7 +47,7 @@ choose_platform() {
     printf 'The test bed cannot run here:\n  %s\n' "${bed_lacks//$'\n'/$'\n  '}" >&2
     if [ "${1:-}" = kubeadm ]; then
         echo "docs/kind.md shows an adoption on kind, which needs no root." >&2
-    elif kind_lacks=$(tests/machine.sh rust kind); then
+    elif kind_lacks=$(. tests/kind/build.sh && check_prerequisites 2>&1); then
         echo "The demo uses kind instead." >&2
         exec tests/kind/demo.sh
     else

@@ -82,7 +82,7 @@ install_files() {
     echo "nameserver 127.0.0.1" > "$root/etc/resolv.conf"
     echo "user:x:$user_id:$user_id::$home:/bin/bash" >> "$root/etc/passwd"
     mkdir -p "$root$checkout"
-    cp -r Makefile rust-toolchain.toml tests "$root$checkout/"
+    cp -r Makefile Cargo.toml rust-toolchain.toml tests "$root$checkout/"
     chown -R "$user_id:$user_id" "$root$home"
 }
 

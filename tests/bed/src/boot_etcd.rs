@@ -6,6 +6,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::error::{At, Error, Result};
+use crate::family::Network;
 use crate::layout::{ETCD_REPOSITORY, Layout, Node, Options, write};
 use crate::{binaries, config};
 
@@ -21,6 +22,7 @@ pub(crate) fn write_files(layout: &Layout, options: &Options, node: &Node) -> Re
     let _ = fs::remove_dir_all(&root);
     let mut boot = Command::new(binaries::of_this_build("etcd-operator")?);
     boot.args(["boot", "--node", &node.name, "--apiserver-advertise-address", &node.ip()]);
+    boot.args(["--service-cidr", &options.family.list(Network::services)]);
     boot.args(["--etcd-repository", ETCD_REPOSITORY, "--etcd-version", options.etcd_version()]);
     boot.arg("--ca-cert").arg(layout.path("pki/etcd-ca.crt"));
     boot.arg("--ca-key").arg(layout.path("pki/etcd-ca.key"));
