@@ -42,12 +42,13 @@ clean_up() {
 
 # Returns if the bed can run here. Otherwise it runs the demo on kind instead, or says what each of the two lacks.
 choose_platform() {
-    local bed_lacks kind_lacks
+    local bed_lacks kind_lacks kind_needs=(kind)
+    [ -n "${PREBUILT:-}" ] || kind_needs+=(rust)
     if bed_lacks=$(tests/machine.sh root rust go && tests/machine.sh scenarios); then return; fi
     printf 'The test bed cannot run here:\n  %s\n' "${bed_lacks//$'\n'/$'\n  '}" >&2
     if [ "${1:-}" = kubeadm ]; then
         echo "docs/kind.md shows an adoption on kind, which needs no root." >&2
-    elif kind_lacks=$(. tests/kind/build.sh && check_prerequisites 2>&1); then
+    elif kind_lacks=$(tests/machine.sh "${kind_needs[@]}"); then
         echo "The demo uses kind instead." >&2
         exec tests/kind/demo.sh
     else
