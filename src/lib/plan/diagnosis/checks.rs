@@ -197,7 +197,7 @@ fn space(facts: &Facts) -> Result<Evidence, Missing> {
 fn disks(facts: &Facts) -> Result<Evidence, Missing> {
     of_each_member(facts, |member, name| match member.syncs.filter(|syncs| syncs.count > 0) {
         Some(syncs) => Ok(format!("a sync of {name} takes {:.1?} on average", syncs.mean())),
-        None => Err(format!("the metrics can be read only on the machine of {name}")),
+        None => Err(format!("the metrics of {name} can be read only on its own machine")),
     })
 }
 
