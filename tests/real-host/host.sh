@@ -57,7 +57,7 @@ run() {
     local days
     mkdir -p target
     exec 9> "$directory.lock"
-    flock --nonblock 9 || { echo "another real host runs in $directory" >&2; exit 1; }
+    flock --nonblock 9 || { echo "another real host runs in $directory; wait for its test to end, or stop that test" >&2; exit 1; }
     rm -rf "$directory"
     mkdir "$directory"
     trap remove EXIT

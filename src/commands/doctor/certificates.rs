@@ -40,7 +40,7 @@ pub(crate) fn add(machine: &Machine, facts: &mut Facts) -> Vec<String> {
         named_by(etcd, "peer-cert-file", of_members),
         named_by(etcd, "trusted-ca-file", Signer::Itself),
         named_by(etcd, "peer-trusted-ca-file", Signer::Itself),
-        named_by(api_server, "etcd-certfile", installer).map(credit_boot),
+        named_by(api_server, "etcd-certfile", installer).map(with_operator_as_signer),
         named_by(api_server, "tls-cert-file", installer),
         named_by(api_server, "etcd-cafile", Signer::Itself),
     ];
@@ -70,8 +70,8 @@ fn named_by(program: Option<&Program>, flag: &str, signer: Signer) -> Option<Fou
     Some(Found { path: file.shown, expires_at, signer })
 }
 
-/// The operator renews the API server's certificate for etcd if `boot` has issued it.
-fn credit_boot(found: Found) -> Found {
+/// Changes the signer if `boot` has issued this certificate, because the operator then renews it.
+fn with_operator_as_signer(found: Found) -> Found {
     let is_of_boot =
         Path::new(&found.path).parent().is_some_and(|dir| dir.ends_with(API_SERVER_PKI));
     if is_of_boot { Found { signer: Signer::Operator, ..found } } else { found }
