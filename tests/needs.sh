@@ -31,7 +31,7 @@ provide() {
         Kubernetes | kubeadm | kubectl) KUBE_BIN=$(install_tool kubernetes) ;;
         'Kubernetes 1.3'[0347]) install_tool kubernetes "${1#* }" ;;
         'an object store') S3_BIN=$(install_tool s3) ;;
-        'release 0.'[1-5].0) install_tool release "${1#* }" ;;
+        'release 0.'[1-6].0) install_tool release "${1#* }" ;;
         "bootkube's step") install_tool bootkube-step ;;
         age | helm | Prometheus) install_tool "${1,}" ;;
         kind) for name in kind kind-host kind-node; do install_tool "$name"; done ;;

@@ -88,7 +88,8 @@ release() {
         0.3.0 | 50cd836) once release-50cd836 from_git 50cd836 dev debug ;;
         0.4.0 | 6742636) once release-6742636 from_git 6742636 dev debug ;;
         0.5.0 | c5ec0877) once release-c5ec0877 from_git c5ec0877 dev debug ;;
-        *) echo "release $1: the releases are 0.1.0 to 0.5.0" >&2; exit 1 ;;
+        0.6.0 | 4ae38bfd) once release-4ae38bfd from_git 4ae38bfd dev debug ;;
+        *) echo "release $1: the releases are 0.1.0 to 0.6.0" >&2; exit 1 ;;
     esac
 }
 

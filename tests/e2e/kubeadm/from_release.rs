@@ -71,10 +71,21 @@ fn an_upgrade_from_0_4_0_keeps_the_history() {
 }
 
 #[test]
-#[ignore = "needs a test bed and release 0.5.0; core soak"]
+#[ignore = "needs a test bed and release 0.5.0; soak"]
 fn an_upgrade_from_0_5_0_keeps_the_history_and_goes_on_saving_the_keys() {
+    upgrade_with_saved_keys("c5ec0877");
+}
+
+#[test]
+#[ignore = "needs a test bed and release 0.6.0; core soak"]
+fn an_upgrade_from_0_6_0_keeps_the_history_and_goes_on_saving_the_keys() {
+    upgrade_with_saved_keys("4ae38bfd");
+}
+
+/// Adopts with a release that saves the control plane's keys, upgrades, and changes a key.
+fn upgrade_with_saved_keys(commit: &str) {
     let fixture = Fixture::kubeadm_with(&encrypted_cluster(1));
-    adopt_with_the_release(&fixture, "c5ec0877", &["--backup-keys", "--recipient", RECIPIENT]);
+    adopt_with_the_release(&fixture, commit, &["--backup-keys", "--recipient", RECIPIENT]);
     let node = fixture.bed.options().all().remove(0);
     let on_node = |path: &str| fixture.bed.layout.disk(&node, path);
     let reader_manifest = on_node("etc/kubernetes/manifests/keys-etcd-kube-etcd.yaml");

@@ -21,9 +21,15 @@ fn an_upgrade_from_0_4_0_restarts_no_member_and_a_restore_does_not_undo_it() {
 }
 
 #[test]
-#[ignore = "needs a test bed and release 0.5.0; core soak"]
+#[ignore = "needs a test bed and release 0.5.0; soak"]
 fn an_upgrade_from_0_5_0_restarts_no_member_and_a_restore_does_not_undo_it() {
     upgrade_and_restore("c5ec0877");
+}
+
+#[test]
+#[ignore = "needs a test bed and release 0.6.0; core soak"]
+fn an_upgrade_from_0_6_0_restarts_no_member_and_a_restore_does_not_undo_it() {
+    upgrade_and_restore("4ae38bfd");
 }
 
 /// Pivots with the release, upgrades, and restores a moment that the release has recorded.
