@@ -43,6 +43,8 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: node-role.kubernetes.io/control-plane, operator: Exists}
+        # A required anti-affinity would leave a replica Pending on a single node. When a second node has joined, the
+        # leader evicts the standby replica, and this preference moves it there.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100

@@ -56,7 +56,7 @@ kind: Role
 metadata:
   name: etcd-operator-controller
 rules:
-  # The controller writes the spec and the agents write the status. The controller may not delete anything.
+  # The controller writes the spec and the agents write the status. The controller may not delete an EtcdMember.
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdmembers]
     verbs: [get, list, watch, create, update]
@@ -117,6 +117,14 @@ rules:
   - apiGroups: [""]
     resources: [pods]
     verbs: [get]
+  # The leader evicts the standby replica if both share a node and another node can run it. RBAC cannot select pods by
+  # label, and the names of a Deployment's pods are not known in advance.
+  - apiGroups: [""]
+    resources: [pods]
+    verbs: [list]
+  - apiGroups: [""]
+    resources: [pods/eviction]
+    verbs: [create]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [create]

@@ -19,6 +19,7 @@ mod mode;
 mod nodes;
 mod objects;
 mod recorders;
+mod replicas;
 mod restore;
 mod schedule;
 mod state;
@@ -92,8 +93,11 @@ pub async fn serve(
     if !has_clusters {
         context.args.metrics.require_watch("etcdbackups");
     }
+    let clusters = async {
+        tokio::join!(cluster::serve(context.clone()), replicas::spread(&context));
+    };
     tokio::select! {
-        () = cluster::serve(context.clone()), if has_clusters => {}
+        () = clusters, if has_clusters => {}
         () = backup::serve(context.clone()) => {}
         () = restore::serve(context.clone()), if has_clusters => {}
         _ = stop => {}

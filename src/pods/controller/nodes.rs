@@ -100,12 +100,18 @@ impl Nodes {
         let specs = members.iter().map(|member| &member.spec);
         for spec in specs.filter(|spec| !(spec.node_gone && spec.role == Role::Candidate)) {
             if !nodes.contains_key(&spec.node_name) {
-                let named =
-                    ListParams::default().fields(&format!("metadata.name={}", spec.node_name));
-                nodes.extend(self.find(&named, |node| node.name_any() == spec.node_name).await?);
+                let node = self.named(&spec.node_name).await?;
+                nodes.extend(node.map(|node| (spec.node_name.clone(), node)));
             }
         }
         Ok(nodes.into_values().collect())
+    }
+
+    /// The Node of this name, whatever its labels are.
+    pub(crate) async fn named(&self, name: &str) -> Result<Option<Node>> {
+        let named = ListParams::default().fields(&format!("metadata.name={name}"));
+        let found = self.find(&named, |node| node.name_any() == name).await?;
+        Ok(found.into_iter().next().map(|(_, node)| node))
     }
 
     /// The name of the Node that has this address, whatever its labels are.

@@ -50,6 +50,7 @@ const CONTROLLER: &[(&str, &str, bool)] = &[
     // This ConfigMap holds the agents' list of allowed images.
     ("patch", "configmaps/etcd-operator", false),
     ("create", "pods", false),
+    ("delete", "pods", false),
 ];
 
 /// Uses real tokens of the two service accounts.

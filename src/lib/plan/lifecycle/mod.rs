@@ -7,4 +7,5 @@ pub mod member_sync;
 pub mod ownership;
 pub mod preflight;
 pub mod recovery;
+pub mod replicas;
 pub mod standalone;
