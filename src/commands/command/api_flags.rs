@@ -32,15 +32,15 @@ impl From<ApiFlags> for ClientOptions {
     fn from(flags: ApiFlags) -> Self {
         let mut api_servers = flags.api_servers;
         api_servers.retain(|url| !url.is_empty());
-        // `install` lists the nodes after a load balancer, whose port may be another.
-        let port = api_servers
-            .iter()
-            .rev()
-            .find_map(|server| url::address(server))
-            .map(|address| address.port());
-        let own = flags.node_ip.zip(port).map(|(ip, port)| url::https(ip, port));
-        let own = own.filter(|own| !api_servers.contains(own));
-        api_servers.extend(own);
+        // The list does not say which port is a load balancer's and which an API server's, and each
+        // node may have another. A port that does not respond is skipped.
+        let listed = api_servers.iter().filter_map(|server| url::address(server));
+        let ports: Vec<u16> = listed.map(|address| address.port()).collect();
+        for own in ports.into_iter().filter_map(|port| Some(url::https(flags.node_ip?, port))) {
+            if !api_servers.contains(&own) {
+                api_servers.push(own);
+            }
+        }
         Self { api_servers, kubeconfig: flags.kubeconfig }
     }
 }
@@ -50,17 +50,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_joined_later_also_uses_its_own_api_server() {
-        let listed = ["https://192.0.2.100:443", "https://192.0.2.1:6443"].map(String::from);
-        let on = |ip: &str| {
+    fn a_node_that_joined_later_uses_its_own_api_server_on_each_listed_port() {
+        // This is what `install` lists on a single node with `bindPort: 16443`.
+        let listed =
+            ["https://192.0.2.1:16443", "https://192.0.2.1:6443", "https://api.example:443"]
+                .map(String::from);
+        let added_on = |ip: &str| {
             let flags = ApiFlags {
                 api_servers: listed.to_vec(),
                 kubeconfig: None,
                 node_ip: ip.parse().ok(),
             };
-            ClientOptions::from(flags).api_servers
+            ClientOptions::from(flags).api_servers.split_off(listed.len())
         };
-        assert_eq!(on("192.0.2.1"), listed);
-        assert_eq!(on("192.0.2.2"), [&listed[0], &listed[1], "https://192.0.2.2:6443"]);
+        assert!(added_on("192.0.2.1").is_empty());
+        assert_eq!(added_on("192.0.2.2"), ["https://192.0.2.2:16443", "https://192.0.2.2:6443"]);
     }
 }
