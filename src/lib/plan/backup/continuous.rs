@@ -20,6 +20,9 @@ pub struct Voter {
     pub unhealthy_for: Option<Duration>,
     /// Whether its member is the leader.
     pub is_leader: bool,
+    /// Whether it runs an API server of the cluster that is backed up. Only such a node can add the
+    /// control plane's keys to its copy, and show the past to `kubectl etcd`.
+    pub has_api_server: bool,
 }
 
 /// Whether the operator is changing the cluster's members.
@@ -45,7 +48,9 @@ pub fn recorders(voters: &[Voter], copies: usize, members: Members) -> Vec<NodeN
         (true, _) => Some(3),
         (false, Some(_)) => None,
     };
-    let ranked = voters.iter().filter_map(|it| Some((rank(it)?, it.is_leader, &it.node)));
+    let ranked = voters.iter().filter_map(|voter| {
+        Some((rank(voter)?, !voter.has_api_server, voter.is_leader, &voter.node))
+    });
     let mut ranked = Vec::from_iter(ranked);
     ranked.sort();
     ranked.into_iter().take(copies).map(|(.., node)| node.clone()).collect()
@@ -83,6 +88,7 @@ mod tests {
             has_copy: false,
             unhealthy_for: seconds.map(Duration::from_secs),
             is_leader: number == 1,
+            has_api_server: true,
         };
         let mut nodes =
             recorders(&Vec::from_iter((1..).zip(voters).map(voter)), 2, Members::Steady);
@@ -112,12 +118,27 @@ mod tests {
             has_copy,
             unhealthy_for: None,
             is_leader: false,
+            has_api_server: true,
         };
         let all =
             [voter("cp1", false, false), voter("cp2", true, false), voter("cp3", false, true)];
         assert_eq!(recorders(&all[..2], 2, Members::Changing), ["cp2".into()]);
         assert_eq!(recorders(&all[..1], 2, Members::Changing), ["cp1".into()], "one must record");
         assert_eq!(recorders(&all, 2, Members::Steady), ["cp2".into(), "cp3".into()]);
+    }
+
+    #[test]
+    fn a_leader_beside_an_api_server_records_before_a_follower_on_a_worker() {
+        let voter = |node: &str, is_leader, has_api_server| Voter {
+            node: node.into(),
+            is_recording: false,
+            has_copy: false,
+            unhealthy_for: None,
+            is_leader,
+            has_api_server,
+        };
+        let all = [voter("a", false, false), voter("cp1", true, true), voter("cp2", false, true)];
+        assert_eq!(recorders(&all, 2, Members::Steady), ["cp2".into(), "cp1".into()]);
     }
 
     #[test]

@@ -49,6 +49,8 @@ pub struct Source {
     pub is_eligible: bool,
     /// Whether its member is the leader.
     pub is_leader: bool,
+    /// As [`super::continuous::Voter::has_api_server`].
+    pub has_api_server: bool,
     /// The ID of the run in its request from this EtcdBackup.
     pub requested: Option<String>,
     /// Its agent's last report for this EtcdBackup.
@@ -148,14 +150,15 @@ impl Run {
     }
 }
 
-/// The member to back up, followers first. Each consecutive failure moves on to the next one.
+/// The member to back up: beside an API server if possible, and there a follower. Each consecutive
+/// failure moves on to the next member.
 pub fn best<'a>(
     sources: impl IntoIterator<Item = &'a Source>,
     failures: i64,
 ) -> Option<&'a Source> {
     let mut eligible: Vec<&Source> =
         sources.into_iter().filter(|source| source.is_eligible).collect();
-    eligible.sort_by_key(|source| (source.is_leader, &source.node));
+    eligible.sort_by_key(|source| (!source.has_api_server, source.is_leader, &source.node));
     let index = usize::try_from(failures).unwrap_or(0).checked_rem(eligible.len())?;
     eligible.get(index).copied()
 }

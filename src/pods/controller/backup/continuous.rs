@@ -116,6 +116,7 @@ async fn on_nodes(
             has_copy: observe::recording(member, &request.name).is_some(),
             unhealthy_for: (!state.healthy).then(|| now.since(since)),
             is_leader: state.leader,
+            has_api_server: observe::has_api_server(cluster, member),
         })
     };
     let states = cluster.status.iter().flat_map(|status| &status.member_states);

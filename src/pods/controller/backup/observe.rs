@@ -136,6 +136,7 @@ pub(super) fn sources(
             is_eligible: (is_needed || !is_recorded_here)
                 && state.is_some_and(|state| state.role == MemberRole::Voter && state.healthy),
             is_leader: state.is_some_and(|state| state.leader),
+            has_api_server: has_api_server(cluster, member),
             requested: request.map(|request| request.id.clone()),
             report: report(member, &name).map(|report| run::Report {
                 id: report.id.clone(),
@@ -147,6 +148,12 @@ pub(super) fn sources(
         member.spec.role == Role::Member && member.metadata.deletion_timestamp.is_none()
     };
     members.iter().filter(is_seated).map(source).collect()
+}
+
+/// Whether a member's node runs an API server whose datastore is this cluster.
+pub(super) fn has_api_server(cluster: &EtcdCluster, member: &EtcdMember) -> bool {
+    let runs_one = member.status.as_ref().is_some_and(|status| !status.api_servers.is_empty());
+    runs_one && crate::mode::of(cluster, &[]).serves_api
 }
 
 pub(super) fn recording<'a>(member: &'a EtcdMember, backup: &str) -> Option<&'a Recording> {

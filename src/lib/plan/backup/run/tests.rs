@@ -15,7 +15,14 @@ fn ms(millis: u64) -> Timestamp {
 }
 
 fn follower(node: &str) -> Source {
-    Source { node: node.into(), is_eligible: true, is_leader: false, requested: None, report: None }
+    Source {
+        node: node.into(),
+        is_eligible: true,
+        is_leader: false,
+        has_api_server: true,
+        requested: None,
+        report: None,
+    }
 }
 
 fn leader(node: &str) -> Source {
@@ -108,6 +115,13 @@ fn an_unhealthy_member_is_not_asked() {
     let (asked, results) = simulate(vec![leader("cp1"), unhealthy.clone()], 2, |_| Agent::Succeeds);
     assert_eq!((asked, results.succeeded.len()), (vec!["cp1".to_owned()], 1));
     assert_eq!(simulate(vec![unhealthy], 2, |_| Agent::Succeeds), (Vec::new(), Results::default()));
+}
+
+#[test]
+fn a_member_on_a_worker_is_backed_up_last() {
+    let worker = Source { has_api_server: false, ..follower("a-worker") };
+    let (asked, _) = simulate(vec![worker, leader("cp1"), follower("cp2")], 3, |_| Agent::Succeeds);
+    assert_eq!(asked, ["cp2", "cp1", "a-worker"]);
 }
 
 #[test]
