@@ -126,7 +126,7 @@ impl FailingPulls {
 }
 
 struct State {
-    /// The control-plane nodes.
+    /// The control-plane nodes, and the other nodes on which a pod is not ready.
     nodes: Vec<Node>,
     controller: Deployment,
     agent: DaemonSet,
@@ -134,7 +134,7 @@ struct State {
     pods: Vec<Pod>,
     /// Why the workloads have too few pods.
     missing_pods: Vec<String>,
-    /// Control-plane nodes whose kubelet does not report. Their agents cannot be waited for.
+    /// The nodes whose kubelet does not report. Their agents cannot be waited for.
     unreachable: Vec<String>,
     leader: Option<String>,
 }
@@ -142,13 +142,20 @@ struct State {
 impl State {
     async fn read(client: &Client, namespace: &str) -> Result<Self, kube::Error> {
         let control_plane = ListParams::default().labels(CONTROL_PLANE_LABEL);
-        let nodes = Api::<Node>::all(client.clone()).list(&control_plane).await?;
-        let unreachable: Vec<String> =
-            nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
+        let all_nodes = Api::<Node>::all(client.clone());
+        let mut nodes = all_nodes.list(&control_plane).await?.items;
         let controller = Api::namespaced(client.clone(), namespace).get(CONTROLLER).await?;
         let agent = Api::namespaced(client.clone(), namespace).get(AGENT).await?;
         let ours = ListParams::default().labels(pods::OPERATOR_PODS);
         let mut pods = Api::<Pod>::namespaced(client.clone(), namespace).list(&ours).await?.items;
+        // A wider affinity puts agents on workers too.
+        for name in pods.iter().filter(|pod| !is_ready(pod)).filter_map(node_of) {
+            if nodes.iter().all(|node| node.name_any() != name) {
+                nodes.extend(all_nodes.get_opt(name).await?);
+            }
+        }
+        let unreachable: Vec<String> =
+            nodes.iter().filter(|node| is_unreachable(node)).map(Node::name_any).collect();
         pods.retain(|pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             !matches!(phase, Some("Failed" | "Succeeded"))
@@ -158,7 +165,7 @@ impl State {
         let of_agent = pods::of_daemon_set(client, &agent).await;
         Ok(Self {
             missing_pods: pods::of_deployment(&controller).into_iter().chain(of_agent).collect(),
-            nodes: nodes.items,
+            nodes,
             controller,
             agent,
             pods,
