@@ -30,6 +30,8 @@ pub enum FailureReason {
     NoSnapshot,
     /// A key for encryption or decryption is missing, invalid or the wrong one.
     KeyUnusable,
+    /// A recorder has not stored etcd's latest revisions yet.
+    CatchingUp,
 }
 
 /// Why a backup could not be taken or read.

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 
 use super::segment::{Entry, Lease, Segment};
 use super::source::{Changes, Source};
+use super::state::State;
 use super::timeline::is_step;
 use crate::error::{Error, FailureReason};
 
@@ -64,6 +65,7 @@ impl Open {
         &mut self,
         etcd: &dyn Source,
         changes: &mut Changes,
+        state: &State,
         interval: Duration,
     ) -> Result<Infallible, Error> {
         let mut pause = Duration::ZERO;
@@ -80,6 +82,7 @@ impl Open {
                     revision = next(changes) => self.add(revision?)?,
                 }
             };
+            state.confirmed(current);
             while self.pending.segment.last < current {
                 let silent = |_| Error::Source(format!("the watch of {} has stalled", etcd.url()));
                 self.add(timeout(CALL_TIMEOUT, next(changes)).await.map_err(silent)??)?;

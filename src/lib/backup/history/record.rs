@@ -101,7 +101,7 @@ impl Recorder<'_> {
         let receive = async move {
             let mut open = Open { pending, queue, clock: self.clock, opened_at: current, room };
             let Err(error) = tokio::select! {
-                ended = open.receive(etcd, &mut changes, interval) => ended,
+                ended = open.receive(etcd, &mut changes, self.state, interval) => ended,
                 ended = self.probe(etcd, recorded, highest) => ended,
             };
             // The watch is closed before the queue has been stored.

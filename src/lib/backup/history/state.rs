@@ -96,7 +96,12 @@ struct Known {
     is_shortened: bool,
     /// When the recorder started, or last stored a segment.
     stored_at: Option<Instant>,
-    /// The revision and the time at which that segment ends.
+    /// The revisions that a quorum has confirmed and that are not stored yet, each with the time of
+    /// its last confirmation.
+    unstored: BTreeMap<i64, Instant>,
+    /// The last time at which etcd had no revision beyond those that are stored now.
+    caught_up_at: Option<Instant>,
+    /// The revision and the time at which the last stored segment ends.
     end: Option<(i64, Timestamp)>,
     /// The number of that segment's history.
     history: Option<u32>,
@@ -110,6 +115,20 @@ struct Known {
     prune_reason: Option<FailureReason>,
     /// What has failed in that round, for the user.
     upkeep_message: String,
+}
+
+impl Known {
+    /// Whether the copy ends so long before the present that it must not be listed as reaching it.
+    fn is_behind(&self, now: Timestamp) -> bool {
+        if let Some(caught_up_at) = self.caught_up_at {
+            return caught_up_at.elapsed() > TOLERATED_LAG;
+        }
+        // The segments of a catch-up have the time at which the watch was opened, however old their
+        // revisions are. So times tell something only before the first segment is stored.
+        let last_window = self.summary.as_ref().and_then(|summary| summary.windows.last());
+        self.end.is_some()
+            || last_window.is_some_and(|window| now.since(window.until) > TOLERATED_LAG)
+    }
 }
 
 /// A listing that is in progress.
@@ -155,6 +174,11 @@ impl State {
 
     pub(super) fn set_history(&self, history: u32) {
         self.known().history = Some(history);
+    }
+
+    /// Notes that a quorum has just confirmed this revision as etcd's current one.
+    pub(super) fn confirmed(&self, revision: i64) {
+        self.known().unstored.insert(revision, Instant::now());
     }
 
     /// Notes whether the latest state is ambiguous. `own` names the history that is being recorded.
@@ -265,6 +289,9 @@ impl State {
             Notice::Stored(segment) => {
                 known.stored_at = Some(Instant::now());
                 known.failure = None;
+                let later = known.unstored.split_off(&(segment.last + 1));
+                let stored = std::mem::replace(&mut known.unstored, later);
+                known.caught_up_at = stored.into_values().max().or(known.caught_up_at);
                 known.history = Some(history_in(&segment.tag));
                 known.summary.iter_mut().for_each(|summary| summary.extend(segment));
                 // After an interruption there may be a new window, which may need a snapshot.
@@ -277,7 +304,11 @@ impl State {
                 let failure = Some((error.reason(), error.to_string()));
                 return std::mem::replace(&mut known.failure, failure.clone()) != failure;
             }
-            Notice::Watching(..) => return known.failure.is_none(),
+            Notice::Watching(..) => {
+                // etcd may have been restored since the last watch.
+                known.unstored.clear();
+                return known.failure.is_none();
+            }
             Notice::Gap(..)
             | Notice::Diverged(_)
             | Notice::Unproven(_)
@@ -321,6 +352,9 @@ impl State {
                 "the changes since a gap can be restored only once there is a new snapshot".into();
         } else if known.summary.is_none() && !last.time.is_empty() {
             return last.clone();
+        } else if known.is_behind(now) && !next.windows.is_empty() {
+            next.reason = FailureReason::CatchingUp.to_string();
+            next.message = "the recorder has not stored etcd's latest revisions yet".into();
         }
         if_news(last, next, now)
     }

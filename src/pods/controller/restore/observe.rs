@@ -10,6 +10,7 @@ use etcd_operator_api::condition::{self, ConditionType};
 use etcd_operator_api::member::{RestoreReport, RestoreStep};
 use etcd_operator_api::restore::Restore;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
+use etcd_operator_backup::FailureReason;
 use etcd_operator_backup::history::{Moment, TimeZone, check_reported};
 use etcd_operator_client::clock;
 use etcd_operator_plan::backup::restore::{self as plan, Identity, Location, PreviousData, Stage};
@@ -87,13 +88,20 @@ fn best_first(mut copies: Vec<Recording>, moment: Moment, now: Timestamp) -> Vec
         let revision = copy.windows.last()?.last_revision;
         Some(if copy.is_current(now) { i64::MAX } else { revision })
     };
+    // Only the node that restores records up to the restore and right after it. If that node also has
+    // the oldest revisions, one copy has everything, and a later scale-in loses nothing.
+    copies.sort_by_key(|copy| copy.windows.first().map(|window| window.first_revision));
     // If no copy has the moment, an agent says which are nearest.
     copies.sort_by_key(|copy| {
         Reverse((check_reported(from_ref(copy), moment, now, &TimeZone::UTC).is_ok(), end(copy)))
     });
     // If the node with the last moment is down, an older one must not take its place.
     if let Some(best) = copies.first().cloned().filter(|_| moment == Moment::Latest) {
-        let time = |copy: &Recording| copy.times(now).last().map(|(_, until)| *until);
+        // A copy that is catching up ends at a recent time, but at an old revision.
+        let time = |copy: &Recording| {
+            let (_, until) = copy.times(now).pop()?;
+            (copy.reason != FailureReason::CatchingUp.to_string()).then_some(until)
+        };
         let is_near = |(a, b): (Timestamp, Timestamp)| a.since(b).max(b.since(a)) <= SAME_END;
         copies.retain(|it| end(it) == end(&best) || time(it).zip(time(&best)).is_some_and(is_near));
     }
@@ -245,5 +253,9 @@ mod tests {
             (copy("former", Recording::MOVED, 60, 90_000), copy("beside", "NoRoom", 59, 89_995));
         assert_eq!(chosen(&[&ahead, &recording]), "recording");
         assert_eq!(chosen(&[&ahead, &beside, &former]), "former beside");
+        assert_eq!(chosen(&[&copy("behind", "CatchingUp", 30, 99_999), &recording]), "recording");
+        let mut shorter = copy("shorter", "", 40, 99_900);
+        shorter.windows[0].first_revision = 20;
+        assert_eq!(chosen(&[&shorter, &recording]), "recording shorter");
     }
 }

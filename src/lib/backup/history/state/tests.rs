@@ -31,6 +31,7 @@ async fn a_steady_recorder_reports_only_its_heartbeat_and_a_stopped_one_reports_
         tokio::time::advance(Duration::from_secs(5)).await;
         match second {
             ..=1400 => {
+                state.confirmed(second);
                 state.note(&Notice::Stored(&segment("a", [second - 5, second, second - 5, second])))
             }
             _ => state.note(&Notice::Failed(&Error::Source(format!("at {second}")))),
@@ -57,4 +58,31 @@ fn a_listing_from_before_a_snapshot_does_not_ask_for_another() {
     state.snapshot_taken();
     state.assess(0, "a", DAY, &[], at(6)).unwrap();
     assert!(!state.needs_snapshot());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_old_copy_reaches_the_present_only_once_it_has_caught_up() {
+    let state = State::new(None);
+    state.known().summary = first_window();
+    let reason = || state.report(&Recording::default(), at(5000)).reason;
+    let store_after_20_seconds = async |after, last| {
+        tokio::time::advance(Duration::from_secs(20)).await;
+        state.note(&Notice::Stored(&segment("a", [after, last, 5000, 5000])));
+    };
+    assert_eq!(reason(), "CatchingUp", "nothing is stored yet");
+    state.confirmed(7000);
+    store_after_20_seconds(1000, 4000).await;
+    assert_eq!(reason(), "CatchingUp");
+    store_after_20_seconds(4000, 7000).await;
+    assert_eq!(reason(), "CatchingUp", "etcd was at that revision 40 s ago");
+    state.confirmed(7500);
+    store_after_20_seconds(7000, 7500).await;
+    assert_eq!(reason(), "");
+}
+
+#[test]
+fn a_quick_restart_of_a_recorder_is_no_news() {
+    let state = State::new(None);
+    state.known().summary = first_window();
+    assert!(state.report(&Recording::default(), at(1010)).is_current(at(1010)));
 }
