@@ -56,6 +56,7 @@
 //! | | `former` | Expires a copy whose recorder has moved away |
 //! | Reporting | `state` | What recorder and owner share, and when a snapshot is due |
 //! | | `report` | The status in the API |
+//! | | `copies` | Compares the reports of several copies |
 //! | | `notice` | The lines in the log |
 //! | A store's content | `listing` | Reads a store into a catalog |
 //! | | `catalog` | Orders the snapshots, and computes the windows |
@@ -79,6 +80,7 @@ mod bundle;
 mod catalog;
 mod chain;
 mod check;
+mod copies;
 mod ends;
 mod extract;
 mod fold;
@@ -113,6 +115,7 @@ pub use budget::{Budget, Cap};
 pub use catalog::Catalog;
 pub use chain::{Chain, Extracted, Staged};
 pub use check::{Damage, check_joints};
+pub use copies::{Copies, unbroken_since};
 pub use ends::End;
 pub use extract::{check_late_snapshot, despite_merges, extract, extract_end, extract_intact};
 pub use fold::{COMPACTIONS, Fold, FoldError, KEYS, META, Record, name_of};

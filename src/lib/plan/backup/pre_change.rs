@@ -90,8 +90,8 @@ impl PreChange {
                 Action::Wait
             }
             Some(_) => Action::Abandon,
-            // Scaling in removes the leader last, so its backup serves all removals. Otherwise a
-            // follower has more time.
+            // Scaling in removes the followers first, so the leader's backup serves their removals.
+            // Otherwise a follower has more time.
             None => staying()
                 .min_by_key(|voter| (voter.is_leader != removed.is_some(), &voter.node))
                 .map_or(Action::Proceed, |voter| Action::Request(voter.node.clone())),

@@ -17,7 +17,8 @@ use crate::{
 const DRAINS: u32 = 3;
 
 /// Removes one surplus member. Learners come first, then voters that are down, then those whose
-/// node is leaving, then the last follower in the most crowded zone, and the leader last.
+/// node is leaving, then the last follower in the most crowded zone, then the leader, and last the
+/// member whose node has the longest history.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let mut ours: Vec<(&Seat, &ListedMember)> = seated(o, members).collect();
     if ours.len() <= replace::wanted_seats(o, members) {
@@ -35,25 +36,70 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     if ours.iter().any(|(s, m)| may_be_back_soon(o, s, m)) {
         return Some(Plan::Wait { what: WaitFor::VotersHealthy, requeue_after: FAST_REQUEUE * 5 });
     }
-    let zone = |node: &NodeName| o.nodes.iter().find(|n| n.name == *node).map(|n| n.zone.as_str());
-    let zones: Vec<_> = ours.iter().map(|(seat, _)| zone(&seat.node)).collect();
-    let crowd = |seat: &Seat| zones.iter().filter(|z| **z == zone(&seat.node)).count();
     let stays = |seat: &Seat| o.spec.keeps.as_ref() == Some(&seat.node);
     if o.spec.keeps.is_some() && !ours.iter().any(|(s, m)| stays(s) && is_healthy(m)) {
         return Some(Plan::wait_slowly(WaitFor::VotersHealthy));
     }
-    // A lagging member is of less use than those that stay.
-    let place = |(s, m): &(&Seat, &ListedMember)| {
-        (stays(s), is_healthy(m), !s.is_leaving, is_caught_up(m), leads(m))
-    };
-    ours.sort_by_key(|own| (place(own), Reverse(crowd(own.0)), Reverse(&own.0.node)));
-    let obstacles: Vec<Option<Plan>> =
-        ours.iter().map(|(seat, m)| obstacle(o, members, &ours, seat, m)).collect();
-    let mut candidates = ours.iter().zip(&obstacles);
-    match candidates.find(|((seat, _), obstacle)| obstacle.is_none() && !stays(seat)) {
-        Some(((seat, leaving), _)) => Some(remove(members, seat, leaving)),
-        None => obstacles.into_iter().next().flatten(),
+    let longest = longest_history(o, &ours).filter(|_| o.spec.keeps.is_none());
+    sort_for_removal(o, &mut ours, longest);
+    let mut obstacles = Vec::new();
+    for (seat, leaving) in ours.iter().filter(|(seat, _)| !stays(seat)) {
+        // A wait will pass, so it is no reason to give up the history.
+        if Some(&seat.node) == longest
+            && let Some(wait) = obstacles.iter().find(|plan| matches!(plan, Plan::Wait { .. }))
+        {
+            return Some(Plan::clone(wait));
+        }
+        match obstacle(o, members, &ours, seat, leaving) {
+            Some(plan) => obstacles.push(plan),
+            None => return Some(remove(members, seat, leaving)),
+        }
     }
+    obstacles.into_iter().next()
+}
+
+/// The node with the longest history, among those whose member is fit to stay. Under load any member
+/// may lag for a moment, so a lag counts only on a slow disk.
+fn longest_history<'a>(o: &Observed, ours: &[(&'a Seat, &ListedMember)]) -> Option<&'a NodeName> {
+    let is_fit = |seat: &Seat, member: &ListedMember| {
+        is_healthy(member) && !seat.is_leaving && (is_caught_up(member) || !member.is_slow)
+    };
+    ours.iter()
+        .filter(|(seat, member)| seat.recorded_revisions > 0 && is_fit(seat, member))
+        .max_by_key(|&&(seat, member)| {
+            (seat.recorded_revisions, has_api_server(o, seat), leads(member), Reverse(&seat.node))
+        })
+        .map(|&(seat, _)| &seat.node)
+}
+
+/// Only on such a node can a backup get the control plane's keys, and serve an undelete.
+fn has_api_server(o: &Observed, seat: &Seat) -> bool {
+    o.api_servers.iter().any(|api_server| api_server.node == seat.node)
+}
+
+/// Puts the member first that is missed least. `longest` is the node with the longest history.
+fn sort_for_removal(o: &Observed, ours: &mut [(&Seat, &ListedMember)], longest: Option<&NodeName>) {
+    let zone = |node: &NodeName| o.nodes.iter().find(|n| n.name == *node).map(|n| n.zone.as_str());
+    let zones: Vec<_> = ours.iter().map(|(seat, _)| zone(&seat.node)).collect();
+    let crowd = |seat: &Seat| zones.iter().filter(|other| **other == zone(&seat.node)).count();
+    ours.sort_by_key(|&(seat, member)| {
+        // If the leader shares a crowded zone with the history and both stayed, another zone would
+        // lose its member instead.
+        let is_beside_history = longest.is_some_and(|node| zone(node) == zone(&seat.node));
+        (
+            is_healthy(member),
+            !seat.is_leaving,
+            Some(&seat.node) == longest,
+            // A lagging member is of less use than those that stay.
+            is_caught_up(member),
+            leads(member) && !is_beside_history,
+            Reverse(crowd(seat)),
+            leads(member),
+            has_api_server(o, seat),
+            seat.recorded_revisions,
+            Reverse(&seat.node),
+        )
+    });
 }
 
 /// Whether the learner may be the replacement for a voter that is down. A new controller does not

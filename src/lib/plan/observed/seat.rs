@@ -50,6 +50,9 @@ pub struct Seat {
     pub is_leaving: bool,
     /// How many consecutive requests to stop its member the keeper has not carried out.
     pub failed_drains: u32,
+    /// How many revisions the continuous backups on its node have. A restore reads only the nodes
+    /// that have a member.
+    pub recorded_revisions: u64,
 }
 
 /// Whether the URLs of a seat are its node's.

@@ -68,6 +68,68 @@ fn the_most_crowded_zone_gives_first_but_never_its_leader_before_a_follower() {
     removes(&o, 2);
 }
 
+fn recorded(mut o: Observed, revisions: &[u64]) -> Observed {
+    o.seats.iter_mut().zip(revisions).for_each(|(seat, count)| seat.recorded_revisions = *count);
+    o
+}
+
+#[test]
+fn the_node_with_the_longest_history_stays_even_if_another_leads() {
+    removes(&recorded(too_many(3, 1), &[0, 500, 900]), 2);
+    let mut o = recorded(too_many(2, 1), &[500, 900]);
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+    (member(&mut o, 1).health, member(&mut o, 2).health) = (follower(), leader());
+    removes(&o, 1);
+    // An equal history is no reason to move the leadership.
+    removes(&recorded(too_many(2, 1), &[900, 900]), 2);
+    // A second copy stays too, if that costs nothing.
+    removes(&recorded(too_many(5, 3), &[0, 0, 0, 900, 500]), 3);
+}
+
+#[test]
+fn health_cordons_zones_and_a_restore_come_before_the_history() {
+    let scaled_in = || recorded(too_many(3, 2), &[0, 500, 900]);
+    let mut o = scaled_in();
+    goes_down(&mut o, 3);
+    removes(&o, 3);
+    let mut o = scaled_in();
+    is_leaving(&mut o, &[3]);
+    removes(&o, 3);
+    let mut o = scaled_in();
+    zones(&mut o, &["a", "b", "a"]);
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+    (member(&mut o, 1).health, member(&mut o, 2).health) = (follower(), leader());
+    removes(&o, 1);
+    let mut o = recorded(too_many(3, 1), &[0, 500, 900]);
+    o.spec.keeps = Some(name(2));
+    removes(&o, 3);
+}
+
+#[test]
+fn of_two_followers_the_one_without_an_api_server_is_removed() {
+    let mut o = too_many(3, 2);
+    let lists = vec![id(1), id(2), id(3)];
+    o.api_servers = vec![ApiServer { node: name(3), lists, is_relayed: false }];
+    removes(&o, 2);
+}
+
+#[test]
+fn the_history_is_not_given_up_for_a_cause_that_will_pass() {
+    let mut o = recorded(too_many(3, 1), &[0, 0, 900]);
+    member(&mut o, 3).health = lagging(5_000, Some(6_000));
+    waits(&o, WaitFor::VotersHealthy);
+    member(&mut o, 3).is_slow = true;
+    removes(&o, 3);
+    // The API servers may not have connected to the member with the history yet.
+    let mut o = recorded(too_many(2, 1), &[0, 900]);
+    o.seats[1].up_since = Some(NOW);
+    waits(&o, WaitFor::ApiServersReconnect);
+    // A hold does not pass by itself.
+    let mut o = recorded(too_many(2, 1), &[0, 900]);
+    o.seats[0].failed_drains = 3;
+    removes(&o, 2);
+}
+
 /// Takes a member down for longer than a missed request explains.
 fn goes_down(o: &mut Observed, n: usize) {
     member(o, n).health = EtcdHealth::Unknown;

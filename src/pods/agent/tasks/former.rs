@@ -46,9 +46,29 @@ impl Former {
     }
 }
 
+/// The copy's last report, which may be that of the recorder that has just stopped. It stands until the
+/// copy is listed, so that the node does not seem to have no history meanwhile.
 fn last_report(context: &MemberContext, name: &str) -> Option<Recording> {
-    let mut reported = context.reported().next().into_iter().flat_map(|status| &status.recordings);
-    reported.find(|report| report.name == name && report.is_former()).cloned()
+    let mut reported = context.reported().flat_map(|status| &status.recordings);
+    let last = reported.find(|report| report.name == name)?;
+    Some(Recording {
+        // The time is kept, so that an unchanged copy causes no write of the status.
+        time: last.time.clone(),
+        windows: last.windows.clone(),
+        snapshots: last.snapshots,
+        bytes: last.bytes,
+        ..new_report(context, name)
+    })
+}
+
+fn new_report(context: &MemberContext, name: &str) -> Recording {
+    Recording {
+        time: clock::now().to_string(),
+        reason: Recording::MOVED.into(),
+        message: "another node records now; this copy is deleted once it has left the window"
+            .into(),
+        ..blank_report(context, name.to_owned())
+    }
 }
 
 async fn list(context: MemberContext) -> Result<Vec<Recording>, Error> {
@@ -58,15 +78,8 @@ async fn list(context: MemberContext) -> Result<Vec<Recording>, Error> {
         if !dir.is_dir() {
             continue;
         }
-        let last = last_report(&context, &request.name);
-        let report = Recording {
-            // The time is kept, so that an unchanged copy causes no write of the status.
-            time: last.map_or_else(|| clock::now().to_string(), |last| last.time),
-            reason: Recording::MOVED.into(),
-            message: "another node records now; this copy is deleted once it has left the window"
-                .into(),
-            ..blank_report(&context, request.name.clone())
-        };
+        let report = last_report(&context, &request.name)
+            .unwrap_or_else(|| new_report(&context, &request.name));
         let found = async { former_copy(&Store::directory(&dir)?, request, report).await }.await;
         all.extend(found.inspect_err(|error| {
             tracing::warn!(backup = request.name, %error, "failed to read or delete a former copy");

@@ -78,9 +78,11 @@ impl Recorders {
     }
 }
 
+/// A former copy's report stands until the recorder has listed that copy. Otherwise the node would seem
+/// to have no history for a while, and a scale-in could choose its member.
 fn last_report(context: &MemberContext, name: String) -> Recording {
     let mut reported = context.reported().flat_map(|status| &status.recordings);
-    let last = reported.find(|report| report.name == name && !report.is_former());
+    let last = reported.find(|report| report.name == name);
     last.cloned().unwrap_or_else(|| blank_report(context, name))
 }
 
