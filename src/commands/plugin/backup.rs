@@ -112,7 +112,7 @@ impl List {
         let clusters =
             session.list::<EtcdCluster>(&ListParams::default()).await.unwrap_or_default();
         for cluster in &clusters {
-            mark_stranded_copies(&mut backups, cluster);
+            mark_stranded_copies(&mut backups, cluster, clock::now());
         }
         let has_recordings = backups
             .iter()

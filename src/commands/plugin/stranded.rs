@@ -2,33 +2,81 @@
 //!
 //! An EtcdBackup's status goes on listing them, but a restore reads only a member's node.
 
-use etcd_operator_api::backup::EtcdBackupStatus;
+use std::time::Duration;
+
+use etcd_operator_api::backup::{EtcdBackupStatus, Recording};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_backup::history::{Copies, Window, local_zone};
+use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
 
-/// The reason of such a copy, and of a backup that has no other.
+/// The reason of such a copy if the members' nodes lack a part of it, and of a backup that has no other.
 const NO_MEMBER: &str = "NoMemberOnNode";
 
-/// Takes these copies out of what a cluster's backups offer, and says where they are.
-pub(crate) fn mark_stranded_copies(backups: &mut [EtcdBackup], cluster: &EtcdCluster) {
+/// Takes these copies out of what a cluster's backups offer, and says what is out of reach.
+pub(crate) fn mark_stranded_copies(
+    backups: &mut [EtcdBackup],
+    cluster: &EtcdCluster,
+    now: Timestamp,
+) {
     let members = cluster.status.iter().flat_map(|status| &status.member_states);
     let nodes = Vec::from_iter(members.map(|member| member.node.as_str()));
     // A status without members says nothing about the nodes.
     if nodes.is_empty() {
         return;
     }
-    let own = backups.iter_mut().filter(|backup| backup.spec.cluster_name == cluster.name_any());
-    for status in own.filter_map(|backup| backup.status.as_mut()) {
-        mark(status, |node| !node.is_empty() && !nodes.contains(&node));
+    for backup in backups.iter_mut().filter(|backup| backup.spec.cluster_name == cluster.name_any())
+    {
+        mark(backup, |node| !node.is_empty() && !nodes.contains(&node), now);
     }
 }
 
-fn mark(status: &mut EtcdBackupStatus, is_stranded: impl Fn(&str) -> bool) {
-    for copy in status.recordings.iter_mut().filter(|copy| is_stranded(&copy.node)) {
-        copy.windows.clear();
-        copy.reason = NO_MEMBER.into();
-        copy.message = advice(&copy.node, &copy.path);
+/// The copies of a continuous backup.
+pub(crate) fn copies_of(backup: &EtcdBackup, now: Timestamp) -> Option<Copies<'_>> {
+    let seconds = backup.spec.continuous.as_ref()?.window_in_second;
+    let reports = &backup.status.as_ref()?.recordings;
+    Some(Copies { reports, window: Duration::from_secs(seconds.unsigned_abs()), now })
+}
+
+fn mark(backup: &mut EtcdBackup, is_stranded: impl Fn(&str) -> bool, now: Timestamp) {
+    let recordings = copies_of(backup, now).map(|copies| {
+        let marked = |copy: &Recording| {
+            if !is_stranded(&copy.node) {
+                return copy.clone();
+            }
+            stranded_recording(copy, &copies.only_in(copy, |other| !is_stranded(&other.node)))
+        };
+        Vec::from_iter(copies.reports.iter().map(marked))
+    });
+    let Some(status) = &mut backup.status else { return };
+    if let Some(recordings) = recordings {
+        status.recordings = recordings;
     }
+    mark_snapshots(status, is_stranded);
+}
+
+/// `out_of_reach` are the spans of the copy that no member's node has.
+fn stranded_recording(copy: &Recording, out_of_reach: &[Window]) -> Recording {
+    let Recording { node, path, .. } = copy;
+    let zone = local_zone();
+    let spans = Vec::from_iter(out_of_reach.iter().map(|span| span.describe(&zone)));
+    let (reason, message) = if spans.is_empty() {
+        let message = format!(
+            "{node} has no member, and the members' nodes have all that is needed of this copy"
+        );
+        (Recording::MOVED, message)
+    } else {
+        let message = format!(
+            "out of reach: {}; only {node} has those revisions, and {node} has no member; to reach \
+             them, give {node} a member again, or copy {path} from {node} to a member's node",
+            spans.join(", and ")
+        );
+        (NO_MEMBER, message)
+    };
+    Recording { windows: Vec::new(), reason: reason.into(), message, ..copy.clone() }
+}
+
+fn mark_snapshots(status: &mut EtcdBackupStatus, is_stranded: impl Fn(&str) -> bool) {
     let stranded = Vec::from_iter(status.newest.extract_if(.., |copy| is_stranded(&copy.node)));
     let is_recorded = status.recordings.iter().any(|copy| !copy.windows.is_empty());
     if let Some(copy) = stranded.first()
@@ -38,15 +86,12 @@ fn mark(status: &mut EtcdBackupStatus, is_stranded: impl Fn(&str) -> bool) {
     {
         status.succeeded = false;
         status.reason = NO_MEMBER.into();
-        status.message = advice(&copy.node, &copy.taken.path);
+        status.message = format!(
+            "{} has no member, so a restore cannot read {} there; if that machine still exists, copy \
+             the backup to a member's node",
+            copy.node, copy.taken.path
+        );
     }
-}
-
-fn advice(node: &str, path: &str) -> String {
-    format!(
-        "{node} has no member, so a restore cannot read {path} there; if that machine still exists, \
-         copy the backup to a member's node"
-    )
 }
 
 #[cfg(test)]
@@ -70,8 +115,10 @@ mod tests {
             let status = json!({
                 "succeeded": true, "reason": "Verified", "newest": newest, "recordings": [recording],
             });
-            let mut status = serde_json::from_value(status).unwrap();
-            mark(&mut status, |node| node == "cp3");
+            let backup = json!({"metadata": {}, "spec": {"continuous": {}}, "status": status});
+            let mut backup = serde_json::from_value(backup).unwrap();
+            mark(&mut backup, |node| node == "cp3", Timestamp::EPOCH);
+            let status = backup.status.unwrap();
             assert!(status.recordings[0].windows.is_empty());
             (status.reason, status.newest.len())
         };

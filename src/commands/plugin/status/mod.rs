@@ -1,14 +1,16 @@
 //! `status`: reads the API objects of a cluster, and prints an overview.
 //!
 //! `observe` gathers all input. `overview` turns that into the verdict, with the warnings of
-//! `notices`, and `survival` says whether the backups would outlive all machines. `screen` renders
-//! the text. *Leadership* here is that of the controllers' Lease, and a *vacancy* means that none
-//! holds it.
+//! `notices` and the advice of `hints`. `restorable` says how far the backups reach, and `survival`
+//! whether they would outlive all machines. `screen` renders the text. *Leadership* here is that of
+//! the controllers' Lease, and a *vacancy* means that none holds it.
 
+mod hints;
 mod kubeadm;
 mod lag;
 mod notices;
 mod overview;
+mod restorable;
 mod screen;
 mod survival;
 
@@ -111,8 +113,9 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         Vacancy::investigate(session, leadership),
         KubeadmEtcd::read(&client),
     );
+    let nodes_without_member = hints::nodes_without_member(&client, &cluster, &members).await;
     let now = clock::now();
-    crate::stranded::mark_stranded_copies(&mut backups, &cluster);
+    crate::stranded::mark_stranded_copies(&mut backups, &cluster, now);
     recorders::mark_doubtful_copies(&mut backups, &agents, leadership, now);
     let mut observed = Observed {
         cluster,
@@ -125,6 +128,7 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         pod_problems,
         no_default_backup,
         kubeadm_etcd,
+        nodes_without_member,
         now,
     };
     // A controller whose writes a webhook refuses cannot say so in a status. A dry run finds that

@@ -15,11 +15,14 @@ use etcd_operator_client::installation::kubeadm::KubeadmEtcd;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_pki as pki;
 use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quorum_of};
+use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use super::hints;
 use super::kubeadm::not_adopted;
 use super::notices::{self, Certificate, Notice};
+use super::restorable::Restorable;
 use super::survival::{Evidence, Survival};
 use crate::lease::NO_LEADER_ALERT;
 use crate::recorders::{Agent, Agents};
@@ -42,6 +45,8 @@ pub(super) struct Observed {
     /// Why the default backup was not created.
     pub(super) no_default_backup: Option<String>,
     pub(super) kubeadm_etcd: Option<KubeadmEtcd>,
+    /// The Nodes that might take a member. They are read only if a hint depends on them.
+    pub(super) nodes_without_member: Vec<Node>,
     pub(super) now: Timestamp,
 }
 
@@ -77,12 +82,16 @@ pub(super) struct Overview {
     pub(super) conditions: Vec<Condition>,
     /// The latest verified backup.
     pub(super) backup: Option<Backup>,
+    /// The last moment that any backup can restore.
+    pub(super) restorable: Option<Restorable>,
     /// Whether the cluster would survive the loss of all machines. It never affects the verdict.
     pub(super) survival: Survival,
     /// The members' certificates, in order of expiry.
     pub(super) certificates: Vec<Certificate>,
     /// Other things that need attention, even if etcd is healthy.
     pub(super) notices: Vec<Notice>,
+    /// What the administrator may want to do next. These are no warnings.
+    pub(super) hints: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -129,6 +138,8 @@ impl Observed {
         } else {
             status.current_version.clone()
         };
+        let hint =
+            hints::scale_out(&self.cluster, &self.nodes_without_member, &self.agents, self.now);
         Overview {
             namespace: self.cluster.namespace().unwrap_or_default(),
             cluster: self.cluster.name_any(),
@@ -150,9 +161,11 @@ impl Observed {
             lags: self.lags.clone(),
             conditions: status.conditions,
             backup: self.newest_backup(),
+            restorable: self.restorable(),
             survival: self.survival(),
             certificates,
             notices,
+            hints: hint.filter(|_| verdict == Verdict::Healthy).into_iter().collect(),
         }
     }
 
@@ -181,7 +194,7 @@ impl Observed {
             all.push(notices::local_etcd());
         }
         let can_back_up = not_adopted(status).is_none();
-        if can_back_up && self.newest_backup().is_none() {
+        if can_back_up && self.restorable().is_none() {
             all.push(notices::no_backup());
         }
         all.extend(self.own_backups().filter_map(notices::failed_backup));
@@ -339,8 +352,19 @@ impl Observed {
             })
         };
         let time = |backup: &Backup| Timestamp::parse(&backup.time);
-        let of_members = || self.members.iter().flat_map(reported_backups).max_by_key(time);
+        // A restore cannot read a node that has no member.
+        let members = self.members.iter().filter(|member| member.spec.role != Role::Candidate);
+        let of_members = || members.flat_map(reported_backups).max_by_key(time);
         self.own_backups().filter_map(of_backup).max_by_key(time).or_else(of_members)
+    }
+
+    fn restorable(&self) -> Option<Restorable> {
+        let snapshot = self
+            .newest_backup()
+            .map(|newest| Restorable::of_snapshot(&newest.name, &newest.time, &newest.copies));
+        let recorded =
+            self.own_backups().filter_map(|backup| Restorable::of_recordings(backup, self.now));
+        Restorable::latest(snapshot.into_iter().chain(recorded))
     }
 
     fn own_backups(&self) -> impl Iterator<Item = &EtcdBackup> {

@@ -5,7 +5,7 @@ use etcd_operator_command::output::coarse_duration;
 use etcd_operator_types::Timestamp;
 
 use super::notices::Notice;
-use super::overview::{Backup, Overview};
+use super::overview::Overview;
 use crate::format::age;
 use crate::lease::NO_LEADER_ALERT;
 use crate::members::member_table;
@@ -24,6 +24,7 @@ pub(super) fn screen(overview: &Overview, now: Timestamp) -> String {
         table,
         backup_and_expiry(overview, now),
         notices(overview),
+        hints(overview),
     ];
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join("\n")
 }
@@ -51,9 +52,9 @@ fn counts(overview: &Overview, now: Timestamp) -> String {
 
 fn backup_and_expiry(overview: &Overview, now: Timestamp) -> String {
     let backup = overview
-        .backup
+        .restorable
         .as_ref()
-        .map(|backup| format!("Latest backup: {}\n", describe_backup(backup, now)));
+        .map(|moment| format!("Restorable up to: {}\n", moment.describe(now)));
     let first = overview.certificates.first().map(|first| {
         let left = Timestamp::parse(&first.expires).unwrap_or_default().since(now);
         format!(
@@ -77,6 +78,10 @@ fn notices(overview: &Overview) -> String {
         format!("- {}:{reason} {}\n", notice.subject, notice.message)
     };
     format!("Warnings:\n{}", overview.notices.iter().map(line).collect::<String>())
+}
+
+fn hints(overview: &Overview) -> String {
+    overview.hints.iter().flat_map(|hint| ["Hint: ", hint, "\n"]).collect()
 }
 
 fn headline(overview: &Overview) -> String {
@@ -122,20 +127,6 @@ fn tolerance_text(tolerance: i64) -> String {
         1 => "tolerates 1 more failure".into(),
         more => format!("tolerates {more} more failures"),
     }
-}
-
-fn describe_backup(backup: &Backup, now: Timestamp) -> String {
-    let revision = backup.copies.iter().map(|copy| copy.taken.revision).max().unwrap_or(0);
-    let location = |copy: &etcd_operator_api::backup::Copy| {
-        if copy.node.is_empty() { copy.taken.path.clone() } else { copy.node.clone() }
-    };
-    let locations: Vec<String> = backup.copies.iter().map(location).collect();
-    format!(
-        "{} ago, by {}, revision {revision}, on {}",
-        age(&backup.time, now),
-        backup.name,
-        locations.join(" and ")
-    )
 }
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! Tests of whole screens. This file builds the objects of a healthy cluster, which each test changes.
 
 mod layout;
+mod scaling;
 mod verdicts;
 mod warnings;
 
@@ -159,6 +160,7 @@ fn observed(
         pod_problems: Vec::new(),
         no_default_backup: None,
         kubeadm_etcd: None,
+        nodes_without_member: Vec::new(),
         cluster: serde_json::from_value(cluster(status)).unwrap(),
         members: members
             .into_iter()

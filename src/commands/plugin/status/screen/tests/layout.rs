@@ -27,7 +27,7 @@ cp1   cp1-1   voter          3.6.16   120 MiB  healthy
 cp2   cp2-1   voter, leader  3.6.16   120 MiB  healthy
 cp3   cp3-1   voter          3.6.16   120 MiB  healthy
 
-Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
+Restorable up to: 5h ago (revision 4711), from nightly on cp1 and cp3
 Survives the loss of all machines: no; no backup goes to a bucket (see docs/backup.md); the control \
 plane's keys are not backed up (`etcd-operator pivot --backup-keys --recipient KEY`)
 Next certificate expiry: 365d (client certificate of cp1)
@@ -136,7 +136,7 @@ DataLost: the data directory is empty, and this member has run here
 cp2   cp2-1   voter, leader  3.6.16   120 MiB  healthy
 cp3   cp3-1   voter          3.6.16   120 MiB  healthy
 
-Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
+Restorable up to: 5h ago (revision 4711), from nightly on cp1 and cp3
 Survives the loss of all machines: no; no backup goes to a bucket (see docs/backup.md); the control \
 plane's keys are not backed up (`etcd-operator pivot --backup-keys --recipient KEY`)
 ";
@@ -201,7 +201,7 @@ NODE  MEMBER            ROLE          VERSION  SIZE   HEALTH
 cp1   boot              boot, leader  3.6.16   3 MiB  healthy
 cp1   0000000000000001  learner       -        -      UNHEALTHY for 1s: does not answer
 
-Latest backup: 5h ago, by nightly, revision 4711, on cp1 and cp3
+Restorable up to: 5h ago (revision 4711), from nightly on cp1 and cp3
 Survives the loss of all machines: no; no backup goes to a bucket (see docs/backup.md); the control \
 plane's keys are not backed up (`etcd-operator pivot --backup-keys --recipient KEY`)
 Next certificate expiry: 365d (client certificate of cp1)
@@ -251,6 +251,7 @@ fn the_json_fields_are_stable() {
         "certificates",
         "cluster",
         "conditions",
+        "hints",
         "lags",
         "members",
         "message",
@@ -259,6 +260,7 @@ fn the_json_fields_are_stable() {
         "pivot",
         "ready",
         "reason",
+        "restorable",
         "size",
         "step",
         "survival",

@@ -7,7 +7,9 @@ fn the_operators_own_backup_counts_while_there_is_no_other() {
     let report = json!({"name": "before-changes", "id": "a", "taken": verified()["newest"][0]});
     let members = vec![member(1, NOW, json!({"backups": [report]}))];
     let text = screen(&overview(healthy(), members, Vec::new(), Leadership::Held), NOW);
-    assert!(text.contains("Latest backup: 5h ago, by before-changes, revision 4711, on cp1\n"));
+    assert!(
+        text.contains("Restorable up to: 5h ago (revision 4711), from before-changes on cp1\n")
+    );
     assert!(!text.contains("Warnings"), "{text}");
 }
 
