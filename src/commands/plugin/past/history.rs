@@ -73,8 +73,12 @@ impl History {
         let question = Question::Changes(target.keys(&place.prefix()));
         let (rows, since) = Past::with(session, &place, question, Consumer::Plugin, read).await?;
         let since = since.map(|time| format!(" since {}", shown(time))).unwrap_or_default();
+        place.tell_what_was_not_searched();
         if rows.is_empty() {
-            return Err(failed(format!("{target} has not existed{since}")));
+            return Err(failed(format!(
+                "{target} is not in the recorded history{since}; see `kubectl etcd backups`, or give \
+                 an older backup with --from"
+            )));
         }
         errln!("The changes of {target}{since}:");
         match self.format.output {

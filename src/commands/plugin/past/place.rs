@@ -9,6 +9,7 @@ use etcd_operator_api::cluster::{BackupEncryption, CONTROL_PLANE_LABEL, MemberRo
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_backup::history::Moment;
 use etcd_operator_backup::{Bucket, Identities};
+use etcd_operator_client::clock;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::errln;
@@ -19,7 +20,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
 
 use super::failed;
-use super::sources::{Sources, configure};
+use super::sources::{Sources, configure, spans_elsewhere};
 use crate::error::KubectlError;
 use crate::session::Session;
 
@@ -50,6 +51,8 @@ pub(crate) struct Place {
     pub(super) source: Source,
     /// Whether the pod may read the member's database instead, because the recording may have stopped.
     pub(super) may_use_member: bool,
+    /// A line for each span that the source lacks, and another node's copy has.
+    spans_elsewhere: Vec<String>,
     keys: Identities,
     pub(super) bucket: Option<Bucket>,
     pub(super) agent: PodSpec,
@@ -102,6 +105,7 @@ impl Place {
             let Some(etcd) = etcd_among(&pods, &name) else { continue };
             let Some(api_server) = api_server_among(&pods) else { continue };
             return Ok(Self {
+                spans_elsewhere: spans_elsewhere(&own, &node, &source, &usable_nodes, clock::now()),
                 namespace,
                 cluster: name,
                 node,
@@ -119,6 +123,13 @@ impl Place {
             "no node with that history runs a healthy member, an agent and the pod of an API server; {}",
             advice.as_deref().unwrap_or("see `kubectl etcd status`")
         )))
+    }
+
+    /// Names the spans that only other nodes have, because what the user misses may be there.
+    pub(crate) fn tell_what_was_not_searched(&self) {
+        for line in &self.spans_elsewhere {
+            errln!("{line}");
+        }
     }
 
     /// Whether the pod gets keys or a bucket.

@@ -12,11 +12,12 @@ use std::slice::from_ref;
 
 use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::{Bucket, Recording};
-use etcd_operator_backup::history::{Moment, check_reported, local_zone};
+use etcd_operator_backup::history::{Moment, check_reported, local_zone, unbroken_since};
 use etcd_operator_client::clock;
 use etcd_operator_client::stores::{StoreError, configure_bucket};
 use etcd_operator_command::output::errln;
 use etcd_operator_past::pod::Source;
+use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::CONFIG_MAP;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, ResourceExt as _};
@@ -24,6 +25,7 @@ use kube::{Api, ResourceExt as _};
 use super::failed;
 use crate::error::KubectlError;
 use crate::session::Session;
+use crate::stranded::copies_of;
 
 const ALLOWED_LOCATIONS: &str = "ETCD_OPERATOR_ALLOWED_BACKUP_LOCATIONS";
 
@@ -99,7 +101,7 @@ fn recordings(mut copies: Vec<Recording>, moment: Moment) -> Result<Sources, Kub
         Moment::Latest => copy.is_current(now),
         _ => check_reported(from_ref(copy), moment, now, &zone).is_ok(),
     });
-    copies.sort_by_key(|copy| copy.windows.last().map(|window| window.first_revision));
+    copies.sort_by_key(|copy| unbroken_since(copy).unwrap_or(i64::MAX));
     // Prefer the copies that are still recorded. Any other cannot know whether a later restore has
     // discarded its changes.
     copies.sort_by_key(|copy| !copy.is_current(now));
@@ -115,6 +117,37 @@ fn recordings(mut copies: Vec<Recording>, moment: Moment) -> Result<Sources, Kub
         (node, source)
     });
     Ok(Sources { all: all.collect(), bucket: None, is_current })
+}
+
+/// A line for each span that the source on `node` lacks, and another copy of the same backup has. The
+/// past can be read only on `usable_nodes`.
+pub(super) fn spans_elsewhere(
+    backups: &[EtcdBackup],
+    node: &str,
+    source: &Source,
+    usable_nodes: &[String],
+    now: Timestamp,
+) -> Vec<String> {
+    let Source::Recording(name) = source else { return Vec::new() };
+    let backup = backups.iter().find(|backup| backup.name_any() == *name);
+    let Some(copies) = backup.and_then(|backup| copies_of(backup, now)) else { return Vec::new() };
+    let mut lines = Vec::new();
+    for copy in copies.reports {
+        let holder = &copy.node;
+        for span in copies.only_in(copy, |searched| searched.node == node) {
+            let next_step = if usable_nodes.contains(holder) {
+                format!(
+                    "To list its changes, run `kubectl etcd history -A --since {} --until {}`",
+                    span.first, span.last
+                )
+            } else {
+                format!("{holder} has no healthy member; see `kubectl etcd status`")
+            };
+            let span = span.describe(&local_zone());
+            lines.push(format!("Not searched: {span}, which is on {holder}. {next_step}."));
+        }
+    }
+    lines
 }
 
 /// Reads a bucket's Secrets with the user's permissions, so that no controller is needed.
@@ -142,4 +175,57 @@ pub(super) async fn configure(
             other => failed(format!("--from: {other}")),
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn copy(node: &str, reason: &str, windows: &[(i64, i64)]) -> Value {
+        let now = clock::now().to_string();
+        let window = |&(first, last): &(i64, i64)| json!({"from": now, "until": now, "firstRevision": first, "lastRevision": last});
+        json!({
+            "name": "default", "node": node, "path": "/b", "time": now, "reason": reason,
+            "windows": Vec::from_iter(windows.iter().map(window)),
+        })
+    }
+
+    fn backups(copies: &[Value]) -> [EtcdBackup; 1] {
+        let backup = json!({
+            "metadata": {"name": "default"},
+            "spec": {"continuous": {}},
+            "status": {"recordings": copies},
+        });
+        [serde_json::from_value(backup).unwrap()]
+    }
+
+    #[test]
+    fn a_search_reads_the_longest_copy_that_has_caught_up() {
+        // A power cut has ended a window of each copy.
+        let backups = backups(&[
+            copy("cp1", "", &[(300, 500), (500, 900)]),
+            copy("cp2", "", &[(100, 510), (510, 900)]),
+            copy("cp3", "CatchingUp", &[(50, 600)]),
+        ]);
+        for moment in [Moment::Latest, Moment::Revision(800)] {
+            let sources = Sources::of(None, &backups, moment).unwrap().all;
+            assert_eq!(Vec::from_iter(sources.iter().map(|(node, _)| node)), ["cp2", "cp1"]);
+        }
+    }
+
+    #[test]
+    fn a_span_that_only_another_node_has_is_named_with_the_next_step() {
+        let backups =
+            backups(&[copy("cp1", "", &[(300, 900)]), copy("cp2", "RecorderMoved", &[(100, 500)])]);
+        let source = Source::Recording("default".into());
+        for (usable, next_step) in
+            [("cp1", "cp2 has no healthy member"), ("cp2", "--since 100 --until 299")]
+        {
+            let lines = spans_elsewhere(&backups, "cp1", &source, &[usable.into()], clock::now());
+            let [line] = lines.as_slice() else { panic!("{lines:?}") };
+            assert!(line.contains("(revisions 100 to 299)") && line.contains(next_step), "{line}");
+        }
+    }
 }

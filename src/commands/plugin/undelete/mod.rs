@@ -134,6 +134,10 @@ impl Undelete {
         let mut found = search.run(session, &place).await?;
 
         report::deletions(search, &found, &from_flag);
+        let has_missed = found.named.is_empty() || !found.unmatched.is_empty();
+        if found.is_cut || has_missed && matches!(span, Span::Last { .. }) {
+            place.tell_what_was_not_searched();
+        }
         if found.named.is_empty() {
             return Err(failed(report::nothing_found(search, &found, &from_flag)));
         }

@@ -62,8 +62,13 @@ pub(super) fn unmatched(span: Span, found: &Found) -> Vec<Unavailable> {
 fn absence(span: Span, found: &Found) -> String {
     match span {
         Span::At(_) => "did not exist at that moment".into(),
-        Span::Between(..) => "was not deleted in that time, or only as routine".into(),
-        Span::Last { .. } => format!("was not deleted since {}", found.start),
+        Span::Between(..) if !found.is_cut => {
+            "was not deleted in that time, or only as routine".into()
+        }
+        Span::Between(..) | Span::Last { .. } => format!(
+            "has no recorded deletion since {} (before that, the history is missing or incomplete)",
+            found.start
+        ),
     }
 }
 
