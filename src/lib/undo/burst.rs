@@ -114,7 +114,8 @@ impl<'a> Grouping<'a> {
         {
             return Class::InGroup(*group);
         }
-        if deletion.is_churn || is_deleted_by_kubernetes(deletion) {
+        let is_maintained = deletion.meta.as_ref().is_some_and(|meta| meta.is_maintained);
+        if deletion.is_churn || is_maintained || is_deleted_by_kubernetes(deletion) {
             return Class::Routine;
         }
         if is_controlled(deletion) {

@@ -223,7 +223,7 @@ impl<'a> Journal<'a> {
 
 fn is_written_by_a_controller(key: &Key, meta: Option<&Meta>) -> bool {
     is_derived(key, meta)
-        || meta.is_some_and(|meta| meta.has_controller)
+        || meta.is_some_and(|meta| meta.has_controller || meta.is_maintained)
         || key.is_transient()
         || key.release().is_some()
 }

@@ -36,6 +36,10 @@ const REPLACEABLE: [&str; 7] = [
     "apiservices.apiregistration.k8s.io",
 ];
 
+const OPERATOR_GROUP: &str = "etcd.database.coreos.com";
+/// How the names of the objects that install the operator start.
+const OPERATOR_NAME: &str = "etcd-operator";
+
 const DEFINITIONS: &str = "customresourcedefinitions";
 const DEFINITIONS_GROUP: &str = "apiextensions.k8s.io";
 
@@ -91,6 +95,14 @@ impl Key {
     #[must_use]
     pub fn is_definition(&self) -> bool {
         self.resource == DEFINITIONS && self.group == DEFINITIONS_GROUP
+    }
+
+    /// Whether the object is one of this operator's custom resources, or a part of its installation.
+    #[must_use]
+    pub fn is_of_operator(&self) -> bool {
+        self.group == OPERATOR_GROUP
+            || self.is_definition() && self.name.ends_with(OPERATOR_GROUP)
+            || self.name.starts_with(OPERATOR_NAME)
     }
 
     /// Whether the object is a namespace or a CRD. Deleting such a *container* deletes the objects

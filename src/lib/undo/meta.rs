@@ -10,6 +10,7 @@ use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 use etcd_operator_etcd::db::field;
 use etcd_operator_types::Timestamp;
+use etcd_operator_types::names::CLUSTER_LABEL;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -72,6 +73,9 @@ pub struct Meta {
     /// The UIDs of its owners.
     pub(crate) owners: Vec<String>,
     pub(crate) has_controller: bool,
+    /// Whether this operator's controller maintains it. In the datastore such objects have no owner.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_maintained: bool,
     /// The namespace and the name of the Helm release that has installed it.
     pub(crate) release: Option<(String, String)>,
     /// Whether it has the labels of the query.
@@ -200,6 +204,8 @@ impl Meta {
             kind: kind.to_lowercase(),
             has_controller: meta.owner_references.iter().any(is_controller)
                 || meta.labels.contains_key(AUTOMANAGED),
+            // The controller cannot write a Secret's keys again.
+            is_maintained: meta.labels.contains_key(CLUSTER_LABEL) && kind != "Secret",
             release: release("namespace").zip(release("name")),
             is_selected: selector.matches(&meta.labels),
             expires: false,

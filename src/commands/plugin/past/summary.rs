@@ -76,7 +76,9 @@ impl SummaryFlags {
             print_json(&rows)?;
         }
         tell_what_is_left_out(&answer.summary);
-        reaches(&answer, self.since);
+        if !reaches(&answer, self.since) {
+            place.tell_what_was_not_searched();
+        }
         Ok(Verdict::Healthy)
     }
 }
@@ -125,9 +127,37 @@ fn undo(event: &Event, namespace: &str) -> Option<String> {
         (Verb::Deleted, _) => {
             Some(format!("kubectl etcd undelete --since {first} --until {last} {namespace}"))
         }
-        (Verb::Updated, [object]) => {
+        // An earlier version of the operator's own objects could scale etcd, or downgrade it.
+        (Verb::Updated, [object]) if !object.is_of_operator() => {
             Some(format!("kubectl etcd revert {} --to {}", object.arguments(), first - 1))
         }
         (Verb::Updated | Verb::Created, _) => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd_operator_undo::Key;
+
+    use super::*;
+
+    #[test]
+    fn no_revert_is_offered_for_the_operators_own_objects() {
+        let revert = |path: &str| {
+            let key = Key::parse(format!("/registry/{path}").as_bytes(), "/registry").unwrap();
+            let event = serde_json::json!({
+                "change": "updated", "firstRevision": 8, "lastRevision": 8, "seconds": 0,
+                "resources": {}, "objects": [key],
+            });
+            undo(&serde_json::from_value(event).unwrap(), "-A")
+        };
+        for own in [
+            "etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd",
+            "deployments/kube-system/etcd-operator-controller",
+            "apiextensions.k8s.io/customresourcedefinitions/etcdbackups.etcd.database.coreos.com",
+        ] {
+            assert_eq!(revert(own), None, "{own}");
+        }
+        assert!(revert("deployments/kube-system/coredns").is_some());
     }
 }

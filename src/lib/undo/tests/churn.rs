@@ -151,3 +151,16 @@ fn a_namespace_of_churn_is_counted_and_comes_back_by_its_name() {
     let all = history.changes(&everything()).deletions;
     assert_eq!(churn_among(&all, &everything(), Scope::Last), counts);
 }
+
+#[test]
+fn what_the_operator_maintains_is_routine() {
+    let guard = "deployments/kube-system/etcd-guard";
+    let labels = json!({"etcd.database.coreos.com/cluster": "kube-etcd"});
+    let mut history = History::default();
+    for generation in [1, 2] {
+        history.put(guard, json!({"labels": labels, "generation": generation})).wait();
+    }
+    history.delete(&[guard]);
+    assert_eq!(history.summary(0, None).events, []);
+    assert_eq!(history.undo(&named("deployments", "etcd-guard"), Scope::Last)[0], "etcd-guard");
+}
