@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use etcd_operator_api::cluster::DEFAULT_VERSION;
 use serde_json::Value;
 
 use super::{read, repository};
@@ -76,6 +77,7 @@ impl Facts {
 
     fn incompatibilities(&self, released: &BTreeSet<String>) -> Vec<String> {
         let removed = released.difference(&self.0).filter(|fact| !fact.contains(CONSTRAINT));
+        let removed = removed.filter(|fact| !self.0.contains(&with_todays_default_etcd(fact)));
         let constrains_released = |fact: &&String| {
             fact.split_once(CONSTRAINT).is_some_and(|(on, _)| released.contains(on))
         };
@@ -99,6 +101,11 @@ impl Facts {
         }
         released(subject)
     }
+}
+
+/// The default version of etcd may move to a later patch release, because only new clusters get it.
+fn with_todays_default_etcd(fact: &str) -> String {
+    fact.replace(r#"version default "3.6.16""#, &format!(r#"version default "{DEFAULT_VERSION}""#))
 }
 
 /// Compares the fields of a command's `-o json` with the list `output-COMMAND`.

@@ -228,8 +228,9 @@ impl EtcdClusterSpec {
     pub fn ignored_fields(&self) -> Vec<&'static str> {
         let pod = self.pod.clone().unwrap_or_default();
         let tls = self.tls.clone().unwrap_or_default();
+        let has_own_version = !RELEASED_DEFAULT_VERSIONS.contains(&self.version.as_str());
         [
-            ("spec.version", self.kubeadm.is_some() && self.version != default_version()),
+            ("spec.version", self.kubeadm.is_some() && has_own_version),
             ("spec.repository", self.kubeadm.is_some() && !self.repository.is_empty()),
             ("spec.defaultBackup", self.default_backup == Some(true) && !self.is_datastore()),
             ("spec.backup", self.backup.is_some()),
@@ -319,7 +320,9 @@ fn default_size() -> i32 {
 
 /// The default of `spec.version`: the newest patch of the minor version with which the newest
 /// Kubernetes is tested.
-pub const DEFAULT_VERSION: &str = "3.6.16";
+pub const DEFAULT_VERSION: &str = "3.6.18";
+/// The default of each release. An object keeps the default with which the API server has stored it.
+const RELEASED_DEFAULT_VERSIONS: [&str; 2] = ["3.6.16", DEFAULT_VERSION];
 
 /// [`DEFAULT_VERSION`], for serde.
 #[must_use]
@@ -426,5 +429,16 @@ mod tests {
                 from_value(json!({"pod": {"nodeSelector": selector}})).unwrap();
             assert_eq!(spec.selects(&from_value(labels).unwrap()), is_selected, "{selector}");
         }
+    }
+
+    #[test]
+    fn an_adopted_cluster_is_not_blamed_for_the_default_version_of_an_earlier_release() {
+        let ignored = |version: &str| {
+            let spec = json!({"kubeadm": {}, "version": version});
+            from_value::<EtcdClusterSpec>(spec).unwrap().ignored_fields()
+        };
+        assert!(ignored("3.6.16").is_empty());
+        assert!(ignored(DEFAULT_VERSION).is_empty());
+        assert_eq!(ignored("3.7.1"), ["spec.version"]);
     }
 }
