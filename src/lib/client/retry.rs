@@ -86,6 +86,9 @@ pub fn pauses() -> Pauses {
 
 /// A failure is final once this time has passed since the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(30);
+/// An API server that has just started denies all permissions until it has read its RBAC objects,
+/// which takes about half a second.
+const AUTHORIZER_START: Duration = Duration::from_secs(5);
 
 /// Sends a request that does no harm if it is executed twice.
 ///
@@ -100,6 +103,7 @@ pub async fn retried<T, F: Future<Output = kube::Result<T>>>(
     let started = clock::instant();
     let mut pauses = pauses();
     let mut was_interrupted = false;
+    let mut first_denial = None;
     loop {
         let error = match request().await {
             Ok(response) => return Ok(response),
@@ -110,7 +114,11 @@ pub async fn retried<T, F: Future<Output = kube::Result<T>>>(
         // A server that has closed a connection may be restarting. If it is unavailable from the
         // start, the user should hear that at once.
         let is_down = failure == ApiFailure::Unavailable && !was_interrupted;
-        if !failure.is_transient() || is_down || started.elapsed() >= RETRY_LIMIT {
+        let may_be_starting = was_interrupted
+            && lacks_permission(&error)
+            && first_denial.get_or_insert_with(clock::instant).elapsed() < AUTHORIZER_START;
+        let may_pass = failure.is_transient() && !is_down && started.elapsed() < RETRY_LIMIT;
+        if !may_pass && !may_be_starting {
             return Err(error);
         }
         clock::sleep(pauses.next_pause()).await;
@@ -229,6 +237,12 @@ impl kube::runtime::utils::Backoff for WatchBackoff {
 
 #[cfg(test)]
 mod tests {
+    use std::cell::RefCell;
+    use std::future::ready;
+    use std::iter::{once, repeat_with};
+
+    use kube::core::Status;
+
     use super::*;
 
     #[test]
@@ -279,5 +293,22 @@ mod tests {
             pace.wait_after(&result).await;
             assert_eq!(polled.elapsed().as_secs(), pause, "{takes} s, {result:?}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_denied_permission_is_repeated_only_after_an_interruption_and_not_for_ever() {
+        let interrupted = || kube::Error::Service(io::Error::from(ErrorKind::UnexpectedEof).into());
+        let denied = || {
+            let message = r#"nodes is forbidden: User "admin" cannot list resource "nodes""#.into();
+            kube::Error::Api(Box::new(Status { code: 403, message, ..Status::default() }))
+        };
+        let result_after = async |errors: Vec<kube::Error>| {
+            let errors = RefCell::new(errors.into_iter());
+            retried(|| ready(errors.borrow_mut().next().map_or(Ok(()), Err))).await
+        };
+        assert!(result_after(vec![interrupted(), denied(), denied()]).await.is_ok());
+        assert!(result_after(vec![denied()]).await.is_err());
+        let lasting = once(interrupted()).chain(repeat_with(denied).take(10));
+        assert!(lacks_permission(&result_after(lasting.collect()).await.unwrap_err()));
     }
 }

@@ -4,6 +4,8 @@ use etcd_operator_etcd::yaml;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::{Api, Client};
 
+use crate::retry::retried;
+
 /// What a pivoted cluster with [`KubeadmEtcd::Local`] is told.
 pub const LOCAL_ETCD_WARNING: &str = "ConfigMap kubeadm-config still has etcd.local, so `kubeadm \
     join --control-plane` and `kubeadm upgrade` will fail; change it to etcd.external, as \
@@ -24,7 +26,7 @@ impl KubeadmEtcd {
     /// Returns `None` without kubeadm, or if its ConfigMap cannot be read.
     pub async fn read(client: &Client) -> Option<Self> {
         let config_maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
-        let entries = config_maps.get_opt("kubeadm-config").await.ok()??.data?;
+        let entries = retried(|| config_maps.get_opt("kubeadm-config")).await.ok()??.data?;
         let cluster = yaml::decode(entries.get("ClusterConfiguration")?.as_bytes()).ok()?;
         let Some(external) =
             cluster.pointer("/etcd/external").filter(|external| !external.is_null())
