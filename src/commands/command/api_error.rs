@@ -28,12 +28,44 @@ pub fn describe(error: &kube::Error) -> String {
              {ADDRESSES_CHANGED}",
             root_cause(error)
         ),
+        error if is_of_other_ca(error) => format!(
+            "{}. The API server's certificate is not from the CA in {}. If that kubeconfig is from \
+             an earlier cluster, replace it. On a control-plane node of kubeadm, root can run \
+             `export KUBECONFIG=/etc/kubernetes/admin.conf`",
+            root_cause(error),
+            kubeconfig_in_use()
+        ),
         other => root_cause(other),
     }
 }
 
+/// Names the kubeconfig that a command reads by default.
+fn kubeconfig_in_use() -> String {
+    let listed = std::env::var("KUBECONFIG").ok().filter(|files| !files.is_empty());
+    let in_home = || {
+        let file = std::env::home_dir()?.join(".kube/config");
+        file.exists().then(|| file.display().to_string())
+    };
+    match listed.or_else(in_home) {
+        Some(file) => format!("the kubeconfig ({file}, unless --kubeconfig names another file)"),
+        None => "the kubeconfig".into(),
+    }
+}
+
+/// Whether the API server's certificate is the reason why there is no connection.
+pub fn is_certificate_mismatch(error: &kube::Error) -> bool {
+    is_name_mismatch(error) || is_of_other_ca(error)
+}
+
+/// All of kubeadm's CAs have the same name, so only the signature tells two of them apart.
+fn is_of_other_ca(error: &kube::Error) -> bool {
+    let cause = root_cause(error);
+    let signs = ["certificate: BadSignature", "certificate: UnknownIssuer"];
+    !matches!(error, kube::Error::Api(_)) && signs.iter().any(|sign| cause.contains(sign))
+}
+
 /// Whether the API server's certificate lacks the name or the address at which it was called.
-pub fn is_name_mismatch(error: &kube::Error) -> bool {
+fn is_name_mismatch(error: &kube::Error) -> bool {
     !matches!(error, kube::Error::Api(_)) && root_cause(error).contains("not valid for name")
 }
 

@@ -139,7 +139,7 @@ impl Session {
                 _ => KubectlError::Rejected(status.message),
             },
             kube::Error::SerdeError(source) => KubectlError::Unparsable { url, source },
-            other if api_error::is_name_mismatch(&other) => {
+            other if api_error::is_certificate_mismatch(&other) => {
                 KubectlError::NameMismatch { url, why: api_error::describe(&other) }
             }
             other => KubectlError::Unreachable {
