@@ -2,16 +2,13 @@
 //! If that works, it checks that the API server has a process.
 
 use std::io;
-use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
-use etcd_operator_node::contract::{API_SERVER_PKI, StaticPod};
-use etcd_operator_node::control_plane::{Process, STATIC_PODS};
+use etcd_operator_node::control_plane::Process;
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{ApiServerFault, Facts, Listing, Node};
-use etcd_operator_types::url::is_loopback;
 use futures::future::join_all;
 
 use crate::access::{Access, is_rejection};
@@ -19,6 +16,7 @@ use crate::cluster::brief;
 use crate::credentials::as_client;
 use crate::local::{Machine, Program, STOPPED_PODS};
 use crate::logs;
+use crate::relay::Relay;
 
 pub(crate) const TLS_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 
@@ -29,8 +27,8 @@ pub(crate) async fn fault(
     facts: &Facts,
     node: &Node,
 ) -> Option<ApiServerFault> {
-    if let Some(url) = missing_relay(machine) {
-        return Some(ApiServerFault::NoRelay { url });
+    if let Some(fault) = fault_of_relay(machine, access, facts, node).await {
+        return Some(fault);
     }
     let is_own_healthy = facts.members.iter().map(|member| &member.listed).any(|listed| {
         Some(listed.id) == node.member
@@ -52,15 +50,22 @@ pub(crate) async fn fault(
     cannot_connect(server, access.timeout).await.or_else(|| not_running(machine, pods.first()?))
 }
 
-/// The URL of the relay that the API server's manifest names, if no static pod runs one.
-pub(crate) fn missing_relay(machine: &Machine) -> Option<String> {
-    let server = machine.pods_of("kube-apiserver").into_iter().next()?;
-    let url = server.get("etcd-servers").filter(|url| is_loopback(url))?;
-    let certificate = server.get("etcd-certfile")?;
-    let pki = Path::new(&certificate).parent().filter(|dir| dir.ends_with(API_SERVER_PKI))?;
-    let cluster = pki.parent()?.file_name()?.to_str()?;
-    let manifest = machine.path(STATIC_PODS).join(StaticPod::Relay.file_name(cluster));
-    (!manifest.exists()).then(|| url.to_string())
+/// A relay that is missing, or through which no member responds to a machine that has none.
+async fn fault_of_relay(
+    machine: &Machine,
+    access: &Access,
+    facts: &Facts,
+    node: &Node,
+) -> Option<ApiServerFault> {
+    let relay = Relay::of_api_server(machine)?;
+    if !relay.is_installed(machine) {
+        return Some(ApiServerFault::NoRelay { url: relay.url });
+    }
+    let is_silent = facts.members.is_empty() && matches!(facts.listing, Listing::Failed(_));
+    if node.has_etcd || !access.is_local || !is_silent {
+        return None;
+    }
+    Some(relay.explain_silence(access.timeout).await)
 }
 
 fn not_running(machine: &Machine, pod: &Program) -> Option<ApiServerFault> {

@@ -26,6 +26,7 @@ use crate::config::{ConfigError, UnusableConfig};
 use crate::containers;
 use crate::local::{Local, Machine, Program, Runner, children};
 use crate::logs::last_run;
+use crate::relay::Relay;
 
 /// etcd reserves this many of its file descriptors for itself. Clients may use the rest.
 const RESERVED_FILES: u64 = 150;
@@ -209,7 +210,7 @@ fn missing_manifest(machine: &Machine, facts: &Facts) -> Option<Fault> {
     }
     let servers = machine.api_server.as_ref()?.list("etcd-servers");
     let is_missing = facts.members.is_empty() && !matches!(facts.listing, Listing::Denied(_));
-    let expects_relay = crate::api_server::missing_relay(machine).is_some();
+    let expects_relay = Relay::of_api_server(machine).is_some();
     (is_missing && !expects_relay && servers.iter().all(|url| url::is_loopback(url)))
         .then_some(Fault::MissingManifest)
 }

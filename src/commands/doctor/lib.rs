@@ -25,6 +25,7 @@ mod local;
 mod logs;
 mod node;
 mod peers;
+mod relay;
 mod repair;
 mod salvage;
 mod sample;

@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 
 /// The relay's configuration, in the cluster's directory.
 pub const CONFIG_FILE: &str = "relay.json";
+/// The name of the file with the relay's last member list, in the same directory.
+pub const STATE_FILE: &str = "relay-state.json";
 /// The keeper's copy of an adopted etcd's `--client-crl-file`, among the node's certificates.
 pub const CRL_FILE: &str = "client.crl";
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -30,7 +30,7 @@ impl Paths {
     /// The [`State`].
     #[must_use]
     pub fn state(&self) -> PathBuf {
-        self.dir.join("relay-state.json")
+        self.dir.join(etcd_operator_node::relay::STATE_FILE)
     }
 
     /// The node's certificates, which its member uses too.

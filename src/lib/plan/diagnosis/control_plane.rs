@@ -11,6 +11,10 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     let of_api_server = node.api_server_fault.iter().map(|fault| match fault {
         ApiServerFault::CannotConnect { flag, error } => cannot_connect(flag, error),
         ApiServerFault::NoRelay { url } => no_relay(url),
+        ApiServerFault::RelayDown { url, manifest, error } => {
+            relay_down(node, url, manifest, error)
+        }
+        ApiServerFault::RelayReachesNoMember { url, members } => reaches_no_member(url, members),
         ApiServerFault::NotRunning { manifest, last_error } => {
             not_running(node, manifest, last_error.as_deref())
         }
@@ -44,6 +48,40 @@ fn no_relay(url: &str) -> Finding {
     );
     let next =
         "run `etcd-operator boot --join IP` here, with the address of a node that has a member";
+    Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
+}
+
+fn relay_down(node: &Node, url: &str, manifest: &str, error: &str) -> Finding {
+    let evidence = format!(
+        "this machine runs no member of etcd, and its API server's relay at {url} is down: {error}"
+    );
+    let next = if node.has_kubelet {
+        format!(
+            "read the relay's log with `crictl ps -a --name relay` and `crictl logs`. If it has no \
+             container, check that this node can get the image in {manifest}; see \
+             docs/relay.md#check-a-relay"
+        )
+    } else {
+        format!(
+            "start the kubelet, which runs the relay from {manifest}, or read why the kubelet fails \
+             with `systemctl status kubelet`"
+        )
+    };
+    Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
+}
+
+fn reaches_no_member(url: &str, members: &[String]) -> Finding {
+    let place = match members {
+        [] => String::new(),
+        members => format!(" at {}", members.join(", ")),
+    };
+    let evidence = format!(
+        "this machine runs no member of etcd, and its API server's relay at {url} reaches no \
+         member{place}"
+    );
+    let next = "start the machines of the members, and run this command there. If etcd serves \
+                there, open its client port to this machine. Start no etcd here, because it would \
+                have none of the cluster's data";
     Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
 }
 

@@ -40,7 +40,7 @@ pub enum Mount {
     Unknown,
 }
 
-/// What keeps an API server from using an etcd that serves.
+/// What keeps an API server from using etcd, other than a fault of this machine's etcd.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the names of the fields say it")]
 pub enum ApiServerFault {
@@ -48,6 +48,10 @@ pub enum ApiServerFault {
     CannotConnect { flag: &'static str, error: String },
     /// It is configured for a relay at this URL, and the node has none.
     NoRelay { url: String },
+    /// Its relay has a manifest, and accepts no connection.
+    RelayDown { url: String, manifest: String, error: String },
+    /// No member responds through its relay, which knows members at these client URLs.
+    RelayReachesNoMember { url: String, members: Vec<String> },
     /// It has a manifest and no process.
     NotRunning { manifest: String, last_error: Option<String> },
 }
