@@ -7,6 +7,8 @@ use std::path::{Path, PathBuf};
 pub const NAME: &str = "boot";
 /// The name of its file in the static pod directory.
 pub const MANIFEST: &str = "boot-etcd.yaml";
+/// The configuration for `kubeadm init` that leads to it. `kubeadm reset` leaves that file there.
+pub const KUBEADM_CONFIG: &str = "/etc/kubernetes/kubeadm-boot.yaml";
 /// Its data directory.
 pub const DATA_DIR: &str = "/var/lib/etcd-boot";
 /// Its port for clients.
@@ -32,11 +34,20 @@ pub fn default_address() -> Option<IpAddr> {
 #[must_use]
 pub fn default_address_like(example: IpAddr) -> Option<IpAddr> {
     // These addresses are reserved for documentation, so only a default route leads there.
-    let (any, elsewhere): (IpAddr, IpAddr) = match example {
-        IpAddr::V4(_) => (Ipv4Addr::UNSPECIFIED.into(), [203, 0, 113, 1].into()),
-        IpAddr::V6(_) => (Ipv6Addr::UNSPECIFIED.into(), [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into()),
+    source_address(match example {
+        IpAddr::V4(_) => [203, 0, 113, 1].into(),
+        IpAddr::V6(_) => [0x2001, 0xdb8, 0, 0, 0, 0, 0, 1].into(),
+    })
+}
+
+/// The address from which this node would connect to `destination`. No packet is sent.
+#[must_use]
+pub fn source_address(destination: IpAddr) -> Option<IpAddr> {
+    let any: IpAddr = match destination {
+        IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
+        IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(SocketAddr::new(elsewhere, 1)).ok()?;
+    socket.connect(SocketAddr::new(destination, 1)).ok()?;
     Some(socket.local_addr().ok()?.ip())
 }

@@ -1,8 +1,6 @@
 //! Chooses the first node's addresses, so that boot etcd, the kubelet and the API server agree.
 
-use std::fs;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
-use std::path::Path;
 
 use etcd_operator_node::boot;
 use etcd_operator_node::host::has_address;
@@ -12,20 +10,21 @@ use etcd_operator_types::url;
 use super::args::BootArgs;
 use super::error::{BootError, Result};
 use super::kubeadm::Config;
-
-/// systemd reads the drop-ins in the order of their names, and these files override them.
-const KUBELET_DROP_INS: &str = "etc/systemd/system/kubelet.service.d";
-const KUBELET_ENVIRONMENT: [&str; 2] = ["etc/default/kubelet", "etc/sysconfig/kubelet"];
+use super::kubelet;
+use crate::node_relay::NodeRelay;
 
 pub(super) struct Addresses {
     /// The Node's address, at which boot etcd listens.
     pub(super) node: IpAddr,
     pub(super) api_server: IpAddr,
+    /// Whether kubeadm has to give the Node's address to the kubelet.
+    pub(super) needs_node_ip: bool,
 }
 
 impl Addresses {
     pub(super) fn choose(
         args: &BootArgs,
+        relay: &NodeRelay<'_>,
         config: &Config,
         rebuilt: Option<&PreparedBoot>,
     ) -> Result<Self> {
@@ -38,7 +37,8 @@ impl Addresses {
         let is_of_family = |ip: &IpAddr| ip.is_ipv6() == family.is_ipv6();
         let of_api_server = config.api_server_address()?;
         let of_data = rebuilt.and_then(|rebuilt| Some(url::address(&rebuilt.peer_url)?.ip()));
-        let reported = of_kubelet_service(args).map_or_else(|| config.node_addresses(), Ok)?;
+        let service = kubelet::Settings::of_service(&relay.args);
+        let reported = service.node_ips().map_or_else(|| config.node_addresses(), Ok)?;
         let of_kubelet = of_data.filter(|ip| reported.contains(ip)).or(reported.first().copied());
         let by_default = || boot::default_address_like(family).or_else(boot::default_address);
         let Some(node) = of_kubelet.or(of_api_server).or(of_data).or_else(by_default) else {
@@ -55,25 +55,31 @@ impl Addresses {
                  --service-cidr (networking.serviceSubnet), such as to fd00:10:96::/112 for IPv6"
             )));
         }
-        Ok(Self { node, api_server })
+        // With --host-root, this machine's routes and names are not the node's.
+        let needs_node_ip = !args.is_on_own_node() || needs_node_ip(relay, config, &service, node);
+        Ok(Self { node, api_server, needs_node_ip })
     }
 }
 
-/// The last `--node-ip` in the settings of the kubelet's service. It wins over kubeadm's.
-fn of_kubelet_service(args: &BootArgs) -> Option<Vec<IpAddr>> {
-    let root = args.node.host_root.as_deref().unwrap_or(Path::new("/"));
-    let drop_ins = fs::read_dir(root.join(KUBELET_DROP_INS)).into_iter().flatten().flatten();
-    let mut files = Vec::from_iter(drop_ins.map(|entry| entry.path()));
-    files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
-    files.sort();
-    files.extend(KUBELET_ENVIRONMENT.map(|file| root.join(file)));
-    let settings = Vec::from_iter(files.iter().filter_map(|file| fs::read_to_string(file).ok()));
-    let lines = settings.iter().flat_map(|content| content.lines());
-    let lines = lines.filter(|line| !line.trim_start().starts_with(['#', ';']));
-    let (_, rest) = lines.rev().find_map(|line| line.rsplit_once("--node-ip"))?;
-    let list = rest.split(['=', ' ', '\t', '"', '\'']).find(|word| !word.is_empty())?;
-    let is_named = |ip: &IpAddr| !ip.is_unspecified();
-    list.split(',').map(|ip| ip.parse().ok().filter(is_named)).collect()
+/// Whether the kubelet would report another address than `ip`, or may do so. The operator finds boot
+/// etcd's node by that address. But a Node with `--node-ip` does not follow a change of the machine's
+/// address, so the flag is set only where it is needed.
+fn needs_node_ip(
+    relay: &NodeRelay<'_>,
+    config: &Config,
+    service: &kubelet::Settings,
+    ip: IpAddr,
+) -> bool {
+    if service.node_ips().is_some() {
+        return false;
+    }
+    if service.has_cloud_provider() || config.has_cloud_provider() {
+        // Such a kubelet reports no address by itself. With two families, though, a single address
+        // would cost the Node its second one.
+        return !config.is_dual_stack() || boot::default_address() != Some(ip);
+    }
+    let node_name = config.node_name().unwrap_or(&relay.args.node_name);
+    kubelet::own_choice(node_name) != Some(ip)
 }
 
 fn check_node(args: &BootArgs, ip: IpAddr, of_data: Option<IpAddr>) -> Result<()> {

@@ -18,7 +18,8 @@ const OLDEST_MINOR: MinorVersion = MinorVersion(3, 5);
 /// boot etcd and of the relay, and a configuration for kubeadm. It starts nothing, and is safe to run
 /// again. `etcd-operator pivot` follows once the API is up.
 ///
-/// On each further control-plane node, run it with --join before `kubeadm join`.
+/// On each further control-plane node, run it with --join before `kubeadm join`. A worker needs
+/// neither.
 #[derive(Args)]
 #[command(after_long_help = "Exit codes:
   0  The node is prepared, or already belongs to a cluster
@@ -26,12 +27,12 @@ const OLDEST_MINOR: MinorVersion = MinorVersion(3, 5);
   2  Invalid flag or file
   6  Refused; nothing was changed")]
 pub struct BootArgs {
-    /// Prepare a further node, for a cluster that has a member at this address (comma-separated or
-    /// repeated). This needs no key of the CA
+    /// Prepare a further control-plane node, for a cluster that has a member at this address
+    /// (comma-separated or repeated). This needs no key of the CA
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = member_url)]
     #[arg(conflicts_with_all = [
         "control_plane_endpoint", "apiserver_advertise_address", "pod_network_cidr", "service_cidr",
-        "config", "ca_cert", "kubernetes_version", "image_repository", "cri_socket",
+        "config", "ca_cert", "kubernetes_version", "cri_socket",
         "apiserver_cert_extra_sans",
     ])]
     pub(super) join: Vec<String>,

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_command::output::{errln, outln};
+use etcd_operator_command::output::{errln, say};
 use etcd_operator_etcd::http;
 use etcd_operator_node::boot::{self, PEER_PORT};
 use etcd_operator_node::kubeadm::Manifest;
@@ -18,9 +18,10 @@ use etcd_operator_types::url;
 use super::addresses::Addresses;
 use super::args::BootArgs;
 use super::error::{BootError, Result};
-use super::kubeadm::{self, Config};
+use super::installed_kubeadm::Verdict;
+use super::kubeadm::{Config, VERSION_CHECK};
 use super::manifest::BootEtcd;
-use super::{NewFile, certificates, create_dir, traces};
+use super::{NewFile, certificates, create_dir, traces, warnings};
 use crate::node_relay::{CaWithKey, Installed, NodeRelay, OWN_LINKAGE};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -48,7 +49,7 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
                 IF_NEEDED,
             ));
         }
-        outln!("This node already belongs to a cluster that has pivoted; nothing was changed.");
+        say!("This node already belongs to a cluster that has pivoted; nothing was changed.");
         return Ok(());
     }
 
@@ -61,7 +62,7 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
 
     let config =
         Config::read(args, rebuilt.as_ref().and_then(|rebuilt| rebuilt.kubeadm_config.as_deref()))?;
-    let addresses = Addresses::choose(args, &config, rebuilt.as_ref())?;
+    let addresses = Addresses::choose(args, relay, &config, rebuilt.as_ref())?;
     let ip = addresses.node;
     let etcd = BootEtcd {
         name: rebuilt.as_ref().map_or(boot::NAME, |rebuilt| &rebuilt.name).to_owned(),
@@ -81,10 +82,18 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         traces::check_ports_are_free(ip)?;
         check_no_cluster_responds(&config).await?;
     }
-    warn(&config);
+    let warnings = warnings::all(relay, &config, found_ca.as_ref());
+    let client_pki = relay.args.node_paths(&args.node.cluster).api_server_pki();
+    let node_ip = addresses.needs_node_ip.then_some(ip);
+    let config = config.with_relay(addresses.api_server, node_ip, &relay.url()?, &client_pki)?;
+    if args.config.is_some() {
+        check_with_kubeadm(&config)?;
+    }
+    for warning in warnings {
+        errln!("Warning: {warning}");
+    }
 
     let ca = found_ca.map_or_else(certificates::generate_ca, Ok)?;
-    let client_pki = relay.args.node_paths(&args.node.cluster).api_server_pki();
     let mut groups = certificates::files(relay, &ca, &etcd, &client_pki)?;
     let manifest = args.node.static_pod_path.join(boot::MANIFEST);
     groups.push(vec![NewFile { path: manifest, content: etcd.render(&args.node.namespace) }]);
@@ -93,13 +102,13 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         groups.retain(|group| group.iter().any(is_missing));
     }
     let mut files = Vec::from_iter(groups.into_iter().flatten());
-    let settings = config.render(ip, addresses.api_server, &relay.url()?, &client_pki)?;
-    files.insert(0, NewFile { path: kubeadm::PATH.into(), content: settings });
+    files.insert(0, NewFile { path: boot::KUBEADM_CONFIG.into(), content: config.render()? });
 
     if !args.dry_run {
         write(relay, &files, &ca, &etcd, progress)?;
     }
-    report(args, relay, &files, &etcd, &client_pki)
+    report_files(args, relay, &files, &etcd);
+    if args.dry_run { Ok(()) } else { report_next_steps(relay, &config, &client_pki) }
 }
 
 /// Refuses files that are not those of this attempt.
@@ -170,18 +179,18 @@ async fn check_no_cluster_responds(config: &Config) -> Result<()> {
     }
 }
 
-fn warn(config: &Config) {
-    if config.endpoint_url().is_none() {
-        errln!(
-            "Warning: without --control-plane-endpoint, kubeadm joins no further control-plane node"
-        );
-    }
-    let dropped = config.dropped_settings();
-    if !dropped.is_empty() {
-        errln!(
-            "Warning: {} of --config has no effect; the EtcdCluster has the members' settings",
-            dropped.join(", ")
-        );
+/// Otherwise `kubeadm init` would report the mistake, in a file that the user has not written.
+fn check_with_kubeadm(config: &Config) -> Result<()> {
+    match config.verdict()? {
+        None | Some(Verdict::Accepted) => Ok(()),
+        Some(Verdict::Warning(reason)) => {
+            errln!("Warning: `kubeadm config validate` says about --config: {reason}");
+            Ok(())
+        }
+        Some(Verdict::Rejected(reason)) => Err(BootError::Usage(format!(
+            "--config: `kubeadm config validate` rejects the configuration; correct it, and run \
+             this command again:\n{reason}"
+        ))),
     }
 }
 
@@ -207,29 +216,29 @@ fn write(
     manifest.into_iter().try_for_each(|file| file.write(relay))
 }
 
-fn report(
-    args: &BootArgs,
-    relay: &NodeRelay<'_>,
-    files: &[NewFile],
-    etcd: &BootEtcd,
-    client_pki: &Path,
-) -> Result<()> {
-    outln!("Boot etcd: {} at {}", etcd.image, etcd.client_url());
-    outln!("{}", if args.dry_run { "This is a dry run. It would write:" } else { "Wrote:" });
+fn report_files(args: &BootArgs, relay: &NodeRelay<'_>, files: &[NewFile], etcd: &BootEtcd) {
+    say!("Boot etcd: {} at {}", etcd.image, etcd.client_url());
+    say!("{}", if args.dry_run { "This is a dry run. It would write:" } else { "Wrote:" });
     for file in files {
-        outln!("  {}", file.path.display());
+        say!("  {}", file.path.display());
     }
-    outln!("  {} and the relay's files", relay.manifest().display());
-    if args.dry_run {
-        return Ok(());
+    say!("  {} and the relay's files", relay.manifest().display());
+}
+
+fn report_next_steps(relay: &NodeRelay<'_>, config: &Config, client_pki: &Path) -> Result<()> {
+    say!("Next:\n  kubeadm init --config {} --upload-certs", boot::KUBEADM_CONFIG);
+    say!("  etcd-operator pivot --image IMAGE --size 1");
+    if !config.ignores_all_checks() {
+        say!(
+            "That file ignores kubeadm's check {VERSION_CHECK}, so kubeadm refuses \
+             --ignore-preflight-errors=all. Name the checks instead, or use --skip-phases=preflight."
+        );
     }
     let pki = client_pki.display();
-    outln!(
-        "Next:\n  kubeadm init --config {} --upload-certs\n  etcd-operator pivot --image IMAGE --size 1\n\
-         Another installer starts the API server with:\n  --etcd-servers={} --etcd-cafile={pki}/ca.crt \
-         --etcd-certfile={pki}/client.crt --etcd-keyfile={pki}/client.key \
+    say!(
+        "Another installer starts the API server with:\n  --etcd-servers={} \
+         --etcd-cafile={pki}/ca.crt --etcd-certfile={pki}/client.crt --etcd-keyfile={pki}/client.key \
          --etcd-healthcheck-timeout=10s --etcd-readycheck-timeout=10s",
-        kubeadm::PATH,
         relay.url()?
     );
     Ok(())

@@ -7,10 +7,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_command::output::outln;
+use etcd_operator_command::links::ADD_A_NODE;
+use etcd_operator_command::output::{errln, say};
 use etcd_operator_doctor::is_rejection;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::boot;
+use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_tls::client_config;
 use etcd_operator_types::{Ports, url};
 use futures::future::join_all;
@@ -18,14 +20,17 @@ use tokio::net::TcpStream;
 
 use super::args::BootArgs;
 use super::error::{BootError, Result};
-use super::{create_dir, traces};
+use super::kubeadm::etcd_repository_in;
+use super::{create_dir, kubelet, traces};
 use crate::node_relay::{NodeRelay, OWN_LINKAGE};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
 pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()> {
     if relay.is_in_use()? {
-        outln!("This node's relay has already reached etcd; nothing was changed.");
+        say!("This node's relay has already reached etcd; nothing was changed.");
+        warn_of_other_interface(args, relay);
         return Ok(());
     }
     let boot_data = relay.args.local_path(Path::new(boot::DATA_DIR));
@@ -33,6 +38,7 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
     if relay.args.static_pods().join(boot::MANIFEST).exists() {
         return Err(traces::refuse_leftovers(&leftovers(), "It was prepared as a first node."));
     }
+    check_is_no_worker(relay)?;
     relay.check(OWN_LINKAGE).map_err(BootError::refused)?;
     if args.is_on_own_node() {
         check_reachable(&args.join).await?;
@@ -44,18 +50,82 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
             return Err(traces::refuse_leftovers(&leftovers(), why));
         }
     }
+    let image = args.image(args.image_repository.as_deref().map(etcd_repository_in));
     let manifest = relay.manifest();
     if args.dry_run {
-        outln!("This is a dry run. It would write {} and the relay's files.", manifest.display());
-        return Ok(());
+        say!(
+            "This is a dry run. It would write {} and the relay's files, for the image {image}.",
+            manifest.display()
+        );
+    } else {
+        let earlier = Manifest::read(&manifest).ok().flatten();
+        create_dir(&relay.args.static_pods())?;
+        relay.install_anew(args.join.clone(), &image)?;
+        report(&manifest, &image, earlier.as_ref().map(Manifest::image));
     }
-    create_dir(&relay.args.static_pods())?;
-    relay.install_anew(args.join.clone(), &args.image(None))?;
-    outln!(
-        "Wrote {} and the relay's files.\nNext: kubeadm join ... --control-plane --certificate-key ...",
+    warn_of_other_interface(args, relay);
+    Ok(())
+}
+
+fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
+    say!("Wrote {} and the relay's files.", manifest.display());
+    say!(
+        "The relay's image is {image}. If this node cannot get that image, the join waits: run this \
+         command again with the --etcd-repository and --etcd-version that `pivot` has printed."
+    );
+    // A kubelet that has not reached its API server does not replace a static pod.
+    if let Some(earlier) = earlier_image.filter(|earlier| *earlier != image) {
+        say!(
+            "The image was {earlier}. If `kubeadm join` has already started the kubelet, the new \
+             image takes effect only after:\n  systemctl restart kubelet"
+        );
+    }
+    say!(
+        "Next:\n  kubeadm join ... --control-plane --certificate-key ...\n\
+         The certificate key expires two hours after `kubeadm init`. For a new key, see {ADD_A_NODE}.\n\
+         A worker needs no relay. If this node is to be a worker, delete {}.",
         manifest.display()
     );
-    Ok(())
+}
+
+/// A worker never gets the certificate with which the relay starts. The join of a control-plane
+/// node writes the API server's manifest before the kubelet's kubeconfig.
+fn check_is_no_worker(relay: &NodeRelay<'_>) -> Result<()> {
+    let has_joined = relay.args.local_path(Path::new(KUBELET_KUBECONFIG)).exists();
+    if !has_joined || relay.args.static_pods().join("kube-apiserver.yaml").exists() {
+        return Ok(());
+    }
+    Err(BootError::Refused(format!(
+        "this node is a worker: it has {KUBELET_KUBECONFIG} and no API server. Only control-plane \
+         nodes need `boot --join`. To make it a control-plane node, drain it and run `kubeadm reset` \
+         first"
+    )))
+}
+
+/// kubeadm's own etcd listens at the API server's address. A member listens at the Node's address,
+/// which the kubelet chooses without regard to `--apiserver-advertise-address`.
+fn warn_of_other_interface(args: &BootArgs, relay: &NodeRelay<'_>) {
+    let first = args.join.first().filter(|_| args.is_on_own_node());
+    let Some(member) = first.and_then(|member| Some(url::address(member)?.ip())) else { return };
+    let Some(source) = boot::source_address(member) else { return };
+    if source.is_loopback() || boot::default_address() == Some(source) {
+        return;
+    }
+    let settings = kubelet::Settings::with_those_of_kubeadm(&relay.args);
+    let is_reported = match settings.node_ips() {
+        Some(addresses) => addresses.contains(&source),
+        None => kubelet::own_choice(&relay.args.node_name) == Some(source),
+    };
+    if !is_reported {
+        errln!(
+            "Warning: this node reaches the member at {member} from {source}, which is not the \
+             address of its default route. Unless the kubelet reports {source} as the Node's \
+             address, this node may get no member of etcd. {}\nIf the node has already joined, run \
+             `systemctl restart kubelet` afterwards. Otherwise also pass \
+             --apiserver-advertise-address={source} to `kubeadm join`.",
+            settings.how_to_set_node_ip(source)
+        );
+    }
 }
 
 /// Otherwise `kubeadm join` would wait for minutes, and name no cause.
@@ -77,8 +147,10 @@ async fn check_reachable(members: &[String]) -> Result<()> {
     };
     let Ports { client, peer, .. } = Ports::SELF_HOSTED;
     Err(BootError::Refused(format!(
-        "no member responds ({}). Run `etcd-operator pivot` on the first node before another joins, \
-         and open the TCP ports {client} and {peer} between the control-plane nodes",
+        "no member responds ({}). Name another member: --join needs the address of a running node \
+         with a member of etcd, and not that of the load balancer. `kubectl etcd status` lists those \
+         nodes. If the address is right, open the TCP ports {client} and {peer} between the \
+         control-plane nodes. A new cluster has a member only after `etcd-operator pivot`",
         errors.join("; ")
     )))
 }

@@ -2,7 +2,6 @@
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use etcd_operator_etcd::yaml::decode_all;
 use etcd_operator_node::boot;
@@ -13,9 +12,9 @@ use serde_json::{Value, json};
 
 use super::args::BootArgs;
 use super::error::{BootError, Result};
+use super::installed_kubeadm::{self, Verdict};
 
-/// Where the result is written. `kubeadm reset` leaves it there.
-pub(super) const PATH: &str = "/etc/kubernetes/kubeadm-boot.yaml";
+const KUBERNETES_VERSION: &str = "/kubernetesVersion";
 const ENDPOINT: &str = "/controlPlaneEndpoint";
 const IGNORED_CHECKS: &str = "/nodeRegistration/ignorePreflightErrors";
 const KUBELET_FLAGS: &str = "/nodeRegistration/kubeletExtraArgs";
@@ -23,13 +22,16 @@ const API_SERVER_FLAGS: &str = "/apiServer/extraArgs";
 const SERVICE_RANGES: &str = "/networking/serviceSubnet";
 const DEFAULT_SERVICE_RANGE: &str = "10.96.0.0/12";
 /// No kubelet runs the relay yet when kubeadm makes this check.
-const VERSION_CHECK: &str = "ExternalEtcdVersion";
+pub(super) const VERSION_CHECK: &str = "ExternalEtcdVersion";
 /// The relay holds requests during an election, and the API server must stay ready meanwhile.
 const CHECK_TIMEOUT: &str = "10s";
 /// The version that kubeadm 1.30 reads. It has maps of flags, where later ones have lists.
 const V1BETA3: &str = "kubeadm.k8s.io/v1beta3";
 const V1BETA4: &str = "kubeadm.k8s.io/v1beta4";
 const OUTDATED: [&str; 2] = ["kubeadm.k8s.io/v1beta1", "kubeadm.k8s.io/v1beta2"];
+/// The kinds that `kubeadm init` skips.
+const OF_OTHER_COMMANDS: [&str; 3] =
+    ["JoinConfiguration", "ResetConfiguration", "UpgradeConfiguration"];
 
 pub(super) struct Config {
     init: Value,
@@ -60,12 +62,15 @@ impl Config {
         let given = of_kind(&documents, INIT).or_else(|| of_kind(&documents, CLUSTER));
         let version =
             given.map_or_else(installed_api_version, |given| text(&given, "/apiVersion").into());
-        let document = |kind: &str| {
-            of_kind(&documents, kind)
-                .unwrap_or_else(|| json!({"apiVersion": version, "kind": kind}))
+        // A second document of the same kind stays among the others, for kubeadm to reject.
+        let mut take = |kind: &str| match documents
+            .iter()
+            .position(|document| text(document, "/kind") == kind)
+        {
+            Some(index) => documents.remove(index),
+            None => json!({"apiVersion": version, "kind": kind}),
         };
-        let (mut init, mut cluster) = (document(INIT), document(CLUSTER));
-        documents.retain(|document| ![INIT, CLUSTER].contains(&text(document, "/kind")));
+        let (mut init, mut cluster) = (take(INIT), take(CLUSTER));
 
         check_flags_form(&init, KUBELET_FLAGS)?;
         check_flags_form(&cluster, API_SERVER_FLAGS)?;
@@ -121,28 +126,42 @@ impl Config {
         let named =
             ["/etcd/local/imageRepository", "/imageRepository"].map(|at| text(&self.cluster, at));
         let registry = named.into_iter().find(|registry| !registry.is_empty())?;
-        Some(format!("{}/etcd", registry.trim_end_matches('/')))
+        Some(etcd_repository_in(registry))
     }
 
-    /// The settings of kubeadm's own etcd that get lost.
-    pub(super) fn dropped_settings(&self) -> Vec<String> {
+    pub(super) fn node_name(&self) -> Option<&str> {
+        Some(text(&self.init, NODE_NAME)).filter(|name| !name.is_empty())
+    }
+
+    pub(super) fn has_cloud_provider(&self) -> bool {
+        flag(&self.init, KUBELET_FLAGS, "cloud-provider").is_some()
+    }
+
+    pub(super) fn is_dual_stack(&self) -> bool {
+        text(&self.cluster, "/networking/podSubnet").contains(',')
+    }
+
+    /// How long kubeadm makes its CAs valid, if that is set.
+    pub(super) fn ca_validity(&self) -> Option<&str> {
+        Some(text(&self.cluster, "/caCertificateValidityPeriod")).filter(|time| !time.is_empty())
+    }
+
+    pub(super) fn ignores_all_checks(&self) -> bool {
+        items(&self.init, IGNORED_CHECKS).iter().any(|check| check == "all")
+    }
+
+    /// The names of the fields of `etcd.local` that get lost.
+    pub(super) fn dropped_settings(&self) -> Vec<&str> {
         let local = self.cluster.pointer("/etcd/local").and_then(Value::as_object);
         let is_dropped = |(name, value): &(&String, &Value)| {
             let is_empty = value.is_null() || [json!(""), json!([]), json!({})].contains(value);
             !is_empty && *name != "imageRepository" && *value != "/var/lib/etcd"
         };
-        let dropped = local.into_iter().flatten().filter(is_dropped);
-        dropped.map(|(name, _)| format!("etcd.local.{name}")).collect()
+        local.into_iter().flatten().filter(is_dropped).map(|(name, _)| name.as_str()).collect()
     }
 
-    /// The content of the file, for a node whose relay is at `relay_url`.
-    pub(super) fn render(
-        mut self,
-        node_ip: IpAddr,
-        api_server_ip: IpAddr,
-        relay_url: &str,
-        client_pki: &Path,
-    ) -> Result<String> {
+    /// Refuses the settings with which the API server would bypass the relay.
+    fn check_no_other_etcd(&self, relay_url: &str) -> Result<()> {
         let mut endpoints = items(&self.cluster, "/etcd/external/endpoints").iter();
         if let Some(other) = endpoints.find(|endpoint| *endpoint != relay_url) {
             return Err(BootError::Usage(format!(
@@ -150,6 +169,25 @@ impl Config {
                  cluster"
             )));
         }
+        let of_flag = flag(&self.cluster, API_SERVER_FLAGS, "etcd-servers");
+        match of_flag.filter(|servers| *servers != relay_url) {
+            None => Ok(()),
+            Some(other) => Err(BootError::Usage(format!(
+                "--config: etcd-servers in apiServer.extraArgs names another etcd, {other}, and the \
+                 API server would use that instead of the relay; remove that flag"
+            ))),
+        }
+    }
+
+    /// The configuration for a node whose relay is at `relay_url`. `node_ip` is for the kubelet.
+    pub(super) fn with_relay(
+        mut self,
+        api_server_ip: IpAddr,
+        node_ip: Option<IpAddr>,
+        relay_url: &str,
+        client_pki: &Path,
+    ) -> Result<Self> {
+        self.check_no_other_etcd(relay_url)?;
         let external = json!({
             "endpoints": [relay_url],
             "caFile": client_pki.join("ca.crt"),
@@ -158,11 +196,8 @@ impl Config {
         });
         set(&mut self.cluster, "/etcd", json!({"external": external}));
         set(&mut self.init, ADDRESS, json!(api_server_ip));
-        // The operator finds boot etcd's node by its address, and the kubelet may report another one.
-        // With two families, a single address could cost it the second, so it is named only if needed.
-        let is_dual_stack = text(&self.cluster, "/networking/podSubnet").contains(',');
-        if !is_dual_stack || boot::default_address() != Some(node_ip) {
-            add_flag(&mut self.init, KUBELET_FLAGS, "node-ip", &node_ip.to_string());
+        if let Some(ip) = node_ip {
+            add_flag(&mut self.init, KUBELET_FLAGS, "node-ip", &ip.to_string());
         }
         for timeout in ["etcd-healthcheck-timeout", "etcd-readycheck-timeout"] {
             add_flag(&mut self.cluster, API_SERVER_FLAGS, timeout, CHECK_TIMEOUT);
@@ -173,14 +208,33 @@ impl Config {
             ignored.push(json!(VERSION_CHECK));
         }
         set(&mut self.init, IGNORED_CHECKS, json!(ignored));
-
-        let documents = [&self.init, &self.cluster].into_iter().chain(&self.others);
-        let documents: std::result::Result<Vec<_>, _> =
-            documents.map(serde_saphyr::to_string).collect();
-        let documents =
-            documents.map_err(|error| BootError::Usage(format!("--config: {error}")))?;
-        Ok(format!("# Written by `etcd-operator boot`.\n{}", documents.join("---\n")))
+        Ok(self)
     }
+
+    /// The content of the file.
+    pub(super) fn render(&self) -> Result<String> {
+        let documents = to_yaml([&self.init, &self.cluster].into_iter().chain(&self.others))?;
+        Ok(format!("# Written by `etcd-operator boot`.\n{documents}"))
+    }
+
+    /// What this node's kubeadm says about the documents that `kubeadm init` reads.
+    pub(super) fn verdict(&self) -> Result<Option<Verdict>> {
+        let Some(installed) = installed_kubeadm::version() else { return Ok(None) };
+        let mut cluster = self.cluster.clone();
+        // kubeadm would look up a label such as `stable`, its default, on the internet.
+        let version = text(&cluster, KUBERNETES_VERSION).trim_start_matches('v');
+        if !version.starts_with(|first: char| first.is_ascii_digit()) {
+            set(&mut cluster, KUBERNETES_VERSION, json!(installed));
+        }
+        let is_for_init = |document: &&Value| !OF_OTHER_COMMANDS.contains(&text(document, "/kind"));
+        let others = self.others.iter().filter(is_for_init);
+        Ok(installed_kubeadm::validate(&to_yaml([&self.init, &cluster].into_iter().chain(others))?))
+    }
+}
+
+/// Where kubeadm gets etcd's image with this `imageRepository`.
+pub(super) fn etcd_repository_in(registry: &str) -> String {
+    format!("{}/etcd", registry.trim_end_matches('/'))
 }
 
 fn apply_flags(args: &BootArgs, init: &mut Value, cluster: &mut Value) {
@@ -192,7 +246,7 @@ fn apply_flags(args: &BootArgs, init: &mut Value, cluster: &mut Value) {
     set_if_given(cluster, ENDPOINT, json!(args.control_plane_endpoint));
     set_if_given(cluster, "/networking/podSubnet", json!(args.pod_network_cidr));
     set_if_given(cluster, SERVICE_RANGES, json!(args.service_cidr));
-    set_if_given(cluster, "/kubernetesVersion", json!(args.kubernetes_version));
+    set_if_given(cluster, KUBERNETES_VERSION, json!(args.kubernetes_version));
     set_if_given(cluster, "/imageRepository", json!(args.image_repository));
     set_if_given(cluster, "/apiServer/certSANs", json!(args.apiserver_cert_extra_sans));
     set_if_given(init, NODE_NAME, json!(args.node.node));
@@ -279,9 +333,15 @@ fn add_missing_fields(document: &mut Value, defaults: Value) {
     }
 }
 
-/// The version of the configuration that this node's kubeadm reads. Another installer needs no kubeadm.
+/// The version of the configuration that this node's kubeadm reads.
 fn installed_api_version() -> String {
-    let printed = Command::new("kubeadm").args(["version", "--output=short"]).output();
-    let is_1_30 = printed.is_ok_and(|printed| printed.stdout.starts_with(b"v1.30."));
+    let is_1_30 = installed_kubeadm::version().is_some_and(|version| version.starts_with("v1.30."));
     if is_1_30 { V1BETA3 } else { V1BETA4 }.to_owned()
+}
+
+fn to_yaml<'a>(documents: impl Iterator<Item = &'a Value>) -> Result<String> {
+    let documents: std::result::Result<Vec<_>, _> =
+        documents.map(serde_saphyr::to_string).collect();
+    let documents = documents.map_err(|error| BootError::Usage(format!("--config: {error}")))?;
+    Ok(documents.join("---\n"))
 }

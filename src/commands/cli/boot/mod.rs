@@ -9,10 +9,13 @@ mod args;
 mod certificates;
 mod error;
 mod first;
+mod installed_kubeadm;
 mod join;
 mod kubeadm;
+mod kubelet;
 mod manifest;
 mod traces;
+mod warnings;
 
 use std::fs::{self, DirBuilder};
 use std::os::unix::fs::DirBuilderExt as _;

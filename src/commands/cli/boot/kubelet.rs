@@ -1,0 +1,218 @@
+//! The address that the kubelet reports for its Node. A member gets its certificates for that
+//! address, and listens there.
+
+use std::fs;
+use std::net::{IpAddr, ToSocketAddrs as _};
+use std::path::{Path, PathBuf};
+
+use etcd_operator_agent::AgentArgs;
+use etcd_operator_node::boot::default_address;
+use etcd_operator_node::host::has_address;
+
+/// systemd reads the drop-ins in the order of their names, and the environment files override them.
+const DROP_INS: &str = "/etc/systemd/system/kubelet.service.d";
+const DEBIAN_ENVIRONMENT: &str = "/etc/default/kubelet";
+const RPM_ENVIRONMENT: &str = "/etc/sysconfig/kubelet";
+/// The drop-in of kubeadm's package, which names the environment file that the service reads.
+const PACKAGED_DROP_IN: &str = "/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf";
+/// `kubeadm init` and `kubeadm join` write this file. The service's own flags override its flags.
+const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
+const EXTRA_ARGS: &str = "KUBELET_EXTRA_ARGS=";
+
+/// The files that give the kubelet its flags.
+pub(super) struct Settings {
+    /// A later line overrides an earlier one.
+    lines: Vec<Line>,
+    /// The file for the administrator's own flags. It need not exist.
+    environment_file: &'static str,
+}
+
+/// A line that is no comment.
+struct Line {
+    /// The path on the node.
+    file: PathBuf,
+    text: String,
+}
+
+impl Settings {
+    /// The settings of the kubelet's service.
+    pub(super) fn of_service(node: &AgentArgs) -> Self {
+        let drop_ins = fs::read_dir(node.local_path(Path::new(DROP_INS))).into_iter().flatten();
+        let on_node = |entry: fs::DirEntry| Path::new(DROP_INS).join(entry.file_name());
+        let mut files = Vec::from_iter(drop_ins.flatten().map(on_node));
+        files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
+        files.sort();
+        files.extend([DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].map(PathBuf::from));
+        let lines = Vec::from_iter(files.iter().flat_map(|file| read_lines(node, file)));
+
+        let packaged = read_lines(node, Path::new(PACKAGED_DROP_IN));
+        let is_named =
+            |file: &&str| lines.iter().chain(&packaged).any(|line| line.text.contains(*file));
+        let exists = |file: &&str| node.local_path(Path::new(file)).exists();
+        let candidates = || [DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].into_iter();
+        let found = candidates().find(is_named).or_else(|| candidates().find(exists));
+        Self { environment_file: found.unwrap_or(DEBIAN_ENVIRONMENT), lines }
+    }
+
+    /// Like [`Self::of_service`], with the flags from a `kubeadm join` that has already run.
+    pub(super) fn with_those_of_kubeadm(node: &AgentArgs) -> Self {
+        let mut settings = Self::of_service(node);
+        settings.lines.splice(..0, read_lines(node, Path::new(KUBEADM_FLAGS)));
+        settings
+    }
+
+    /// The addresses in the last `--node-ip`.
+    pub(super) fn node_ips(&self) -> Option<Vec<IpAddr>> {
+        let (_, rest) = self.last_line_with("--node-ip")?.text.rsplit_once("--node-ip")?;
+        let list = rest.split(['=', ' ', '\t', '"', '\'']).find(|word| !word.is_empty())?;
+        let is_named = |ip: &IpAddr| !ip.is_unspecified();
+        list.split(',').map(|ip| ip.parse().ok().filter(is_named)).collect()
+    }
+
+    pub(super) fn has_cloud_provider(&self) -> bool {
+        self.last_line_with("--cloud-provider").is_some()
+    }
+
+    /// Tells the administrator how to set `--node-ip`, without the loss of any other flag.
+    pub(super) fn how_to_set_node_ip(&self, ip: IpAddr) -> String {
+        let has_flags = |line: &&Line| {
+            line.text.split_once(EXTRA_ARGS).is_some_and(|(_, flags)| flags.contains('-'))
+        };
+        let of_service = |line: &&Line| line.file != Path::new(KUBEADM_FLAGS);
+        if let Some(line) = self.last_line_with("--node-ip").filter(of_service) {
+            return format!("Change the flag in {} to --node-ip={ip}", line.file.display());
+        }
+        match self.last_line_with(EXTRA_ARGS).filter(has_flags) {
+            Some(line) => format!(
+                "Add --node-ip={ip} to the flags of KUBELET_EXTRA_ARGS in {}",
+                line.file.display()
+            ),
+            // The file may end without a newline. Of two assignments, the last one counts.
+            None => format!(
+                "Set the kubelet's address with:\n  printf '\\n{EXTRA_ARGS}--node-ip={ip}\\n' >> {}",
+                self.environment_file
+            ),
+        }
+    }
+
+    fn last_line_with(&self, text: &str) -> Option<&Line> {
+        self.lines.iter().rfind(|line| line.text.contains(text))
+    }
+}
+
+fn read_lines(node: &AgentArgs, file: &Path) -> Vec<Line> {
+    let content = fs::read_to_string(node.local_path(file)).unwrap_or_default();
+    let lines = content.lines().filter(|text| !text.trim_start().starts_with(['#', ';']));
+    lines.map(|text| Line { file: file.to_owned(), text: text.to_owned() }).collect()
+}
+
+/// The address that a kubelet without `--node-ip` chooses on this machine, or `None` if that is not
+/// certain. The kubelet takes an address of the machine to which the Node's name resolves, and
+/// otherwise the address of the default route.
+pub(super) fn own_choice(node_name: &str) -> Option<IpAddr> {
+    let resolved = match (node_name, 0).to_socket_addrs() {
+        Ok(addresses) => Vec::from_iter(addresses.map(|address| address.ip())),
+        Err(_) if resolves_own_name_by_module() => return None,
+        Err(_) => Vec::new(),
+    };
+    let own = Vec::from_iter(resolved.into_iter().filter(|ip| has_address(*ip)));
+    choose(&own, default_address())
+}
+
+/// The kubelet then gets all of the machine's addresses for its host name. This static binary loads
+/// no such module.
+fn resolves_own_name_by_module() -> bool {
+    let sources = fs::read_to_string("/etc/nsswitch.conf").unwrap_or_default();
+    sources.lines().any(|line| line.starts_with("hosts:") && line.contains("myhostname"))
+}
+
+/// Only a single IPv4 address is certain. The kubelet may sort several addresses in another order,
+/// and an interface usually has several IPv6 addresses.
+fn choose(of_name: &[IpAddr], of_default_route: Option<IpAddr>) -> Option<IpAddr> {
+    let is_usable = |ip: &&IpAddr| match ip {
+        IpAddr::V4(ip) => !ip.is_loopback() && !ip.is_link_local(),
+        IpAddr::V6(ip) => !ip.is_loopback() && !ip.is_unicast_link_local(),
+    };
+    let usable = Vec::from_iter(of_name.iter().filter(is_usable).copied());
+    if usable.is_empty() {
+        return of_default_route.filter(IpAddr::is_ipv4);
+    }
+    let mut preferred = usable.into_iter().filter(IpAddr::is_ipv4);
+    let first = preferred.next()?;
+    preferred.all(|other| other == first).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    const WANTED: [u8; 4] = [192, 0, 2, 7];
+
+    fn node_with(files: &[(&str, &str)]) -> (TempDir, AgentArgs) {
+        let root = tempfile::tempdir().unwrap();
+        let node = AgentArgs { host_root: root.path().into(), ..AgentArgs::default() };
+        fs::create_dir_all(root.path().join("etc/default")).unwrap();
+        fs::create_dir_all(root.path().join("etc/sysconfig")).unwrap();
+        for (file, content) in files {
+            let path = node.local_path(Path::new(file));
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        (root, node)
+    }
+
+    #[test]
+    fn the_printed_command_sets_the_address_in_the_file_that_the_service_reads() {
+        let of_join = "KUBELET_KUBEADM_ARGS=\"--node-ip=192.0.2.9\"";
+        for (files, expected) in [
+            (&[][..], DEBIAN_ENVIRONMENT),
+            (&[(DEBIAN_ENVIRONMENT, "KUBELET_EXTRA_ARGS=")], DEBIAN_ENVIRONMENT),
+            (&[(RPM_ENVIRONMENT, "KUBELET_EXTRA_ARGS=\"\"\n# --v=2")], RPM_ENVIRONMENT),
+            (&[(PACKAGED_DROP_IN, "EnvironmentFile=-/etc/sysconfig/kubelet")], RPM_ENVIRONMENT),
+            (&[(KUBEADM_FLAGS, of_join)], DEBIAN_ENVIRONMENT),
+        ] {
+            let (root, node) = node_with(files);
+            let advice = Settings::with_those_of_kubeadm(&node).how_to_set_node_ip(WANTED.into());
+            assert!(advice.ends_with(expected), "{advice}");
+            let command = advice.lines().last().unwrap().replace(">> /", ">> ");
+            let mut shell = Command::new("sh");
+            assert!(shell.args(["-c", &command]).current_dir(&root).status().unwrap().success());
+            let changed = Settings::with_those_of_kubeadm(&node);
+            assert_eq!(changed.node_ips(), Some(vec![WANTED.into()]), "{files:?}");
+        }
+    }
+
+    #[test]
+    fn no_command_is_printed_that_would_drop_the_administrators_flags() {
+        let drop_in = format!("{DROP_INS}/20-own.conf");
+        for (file, content, verb) in [
+            (DEBIAN_ENVIRONMENT, "KUBELET_EXTRA_ARGS=--max-pods=50", "Add"),
+            (drop_in.as_str(), "Environment=\"KUBELET_EXTRA_ARGS=--v=2\"", "Add"),
+            (RPM_ENVIRONMENT, "KUBELET_EXTRA_ARGS=--node-ip=192.0.2.9", "Change"),
+        ] {
+            let (_root, node) = node_with(&[(file, content)]);
+            let advice = Settings::of_service(&node).how_to_set_node_ip(WANTED.into());
+            assert!(advice.starts_with(verb) && advice.contains(file), "{advice}");
+        }
+    }
+
+    #[test]
+    fn the_nodes_name_wins_over_the_default_route_and_a_doubt_gives_no_address() {
+        for (of_name, of_default_route, expected) in [
+            ("", "10.0.2.15", "10.0.2.15"),
+            ("127.0.1.1 fe80::1", "10.0.2.15", "10.0.2.15"),
+            ("fd00::7 192.0.2.7 192.0.2.7", "10.0.2.15", "192.0.2.7"),
+            ("10.0.2.15 192.0.2.7", "10.0.2.15", ""),
+            ("fd00::7", "10.0.2.15", ""),
+            ("", "fd00::7", ""),
+        ] {
+            let addresses = of_name.split_whitespace().map(|ip| ip.parse().unwrap());
+            let chosen = choose(&Vec::from_iter(addresses), of_default_route.parse().ok());
+            assert_eq!(chosen, expected.parse().ok(), "{of_name}");
+        }
+    }
+}
