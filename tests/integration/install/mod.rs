@@ -6,6 +6,7 @@ mod causes;
 mod chart;
 mod command;
 mod dist;
+mod first_pivot;
 pub mod harness;
 mod image;
 mod lossy_proxy;

@@ -9,6 +9,7 @@ use etcd_operator_api::cluster::{
 };
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_client::retry::ApiFailure;
+use etcd_operator_command::api_error::describe;
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
@@ -28,7 +29,11 @@ use crate::retry::{self, Creation, retried};
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The number of members without `--size`.
-const DEFAULT_SIZE: i32 = 3;
+pub(super) const DEFAULT_SIZE: i32 = 3;
+
+/// Why the API does not know the kind EtcdCluster.
+pub(super) const NOT_INSTALLED: &str = "the operator is not installed; add --image with the \
+    operator's image, or run `etcd-operator install` first";
 
 /// The result of writing the request.
 pub(super) struct Requested {
@@ -295,19 +300,18 @@ fn is_one_of_two_voters(cluster: &EtcdCluster) -> bool {
             == 2
 }
 
-fn api_error(error: kube::Error) -> PivotError {
+pub(super) fn api_error(error: kube::Error) -> PivotError {
     let is_transient = ApiFailure::of(&error).is_transient();
     match error {
-        kube::Error::Api(status) if status.code == 404 => PivotError::Refused(format!(
-            "{}; install the operator first (etcd-operator install), or add --image",
-            status.message
-        )),
+        kube::Error::Api(status) if status.code == 404 => {
+            PivotError::Refused(format!("{}: {NOT_INSTALLED}", status.message))
+        }
         // Rejected credentials (401) say nothing about the pivot either.
         kube::Error::Api(status) if is_transient || status.code == 401 => {
             PivotError::Api(status.message)
         }
         kube::Error::Api(status) => PivotError::Refused(status.message),
-        other => PivotError::Api(other.to_string()),
+        other => PivotError::Api(describe(&other)),
     }
 }
 

@@ -1,12 +1,14 @@
 //! `etcd-operator pivot`: creates or updates the EtcdCluster, shows the controller's progress, and
 //! exits when boot etcd is removed. It plans nothing itself, so it can be run again at any point.
 //!
-//! [`first_node`] installs the operator, and [`cluster`] writes the request. [`watch`] polls the status and calls the [`boot_command`], until
+//! After the [`checks`], [`first_node`] installs the operator, and [`cluster`] writes the request.
+//! [`watch`] polls the status and calls the [`boot_command`], until
 //! there is an [`outcome`]. The [`reporter`] keeps a [`view`] of the progress, shows it as a
 //! checklist, a [`log`] or JSON, and ends with the [`summary`].
 
 mod args;
 mod boot_command;
+mod checks;
 mod cluster;
 mod error;
 mod first_node;
@@ -23,6 +25,7 @@ mod watch;
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,6 +41,7 @@ use etcd_operator_client::installation::pods;
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::progress::screen::{Screen, redraw_during};
 use etcd_operator_command::runtime;
+use etcd_operator_node::control_plane::STATIC_PODS;
 use first_node::LocalBoot;
 use kube::{Api, Client};
 use outcome::Outcome;
@@ -65,6 +69,9 @@ pub fn main(args: PivotArgs) -> ExitCode {
 async fn run(mut args: PivotArgs) -> Result<Outcome, PivotError> {
     args.validate()?;
     let local = LocalBoot::find(&args);
+    if local.is_some() && !args.abort {
+        checks::api_server_uses_boot_etcd(Path::new(STATIC_PODS))?;
+    }
     if args.restored && args.boot_endpoint.is_none() {
         let missing =
             || PivotError::Usage("--restored needs --boot-endpoint on this machine".into());
@@ -74,6 +81,9 @@ async fn run(mut args: PivotArgs) -> Result<Outcome, PivotError> {
     let program = args.boot_command.as_deref().map(|path| Program::at(path, Arc::clone(&screen)));
     let stopper = program.transpose()?.map(|program| BootStopper::new(Arc::new(program)));
     let servers = args.connect().await?;
+    if !args.abort {
+        checks::has_needed_flags(&servers.client(), &args).await?;
+    }
     if let Some(image) = &args.image {
         first_node::install_operator(&servers, &args, image, local.as_ref()).await?;
     }

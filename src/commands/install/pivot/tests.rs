@@ -1,6 +1,7 @@
 //! What `pivot` shows for sequences of EtcdCluster and EtcdMember objects.
 
 use clap::{Args as _, Command, FromArgMatches as _};
+use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_command::output::Theme;
 use etcd_operator_command::progress::checklist::Frame;
 use serde_json::{Value, json};
@@ -350,6 +351,40 @@ Pivot complete in 3m14s: what.
 Configure the API servers with:
   --etcd-servers=https://10.0.0.1:2379,https://10.0.0.2:2379";
     assert_text("summary", &text, expected);
+}
+
+#[test]
+fn a_pivot_of_kubeadm_to_one_member_ends_with_the_join_and_the_scaling() {
+    let advice_for = |size: i32| {
+        let status = json!({"observedGeneration": 1, "endpoints": ["https://10.0.0.1:2379"]});
+        let cluster = object("EtcdCluster", json!({"size": size}), status);
+        let order = json!({
+            "sequence": 1,
+            "run": "Run",
+            "memberName": "cp1-1",
+            "peerURL": "https://10.0.0.1:2380",
+            "clientURL": "https://10.0.0.1:2379",
+            "metricsPort": 2381,
+            "clientHttpPort": 2382,
+            "maxLearners": 1,
+        });
+        let seat = json!({"image": "mirror.test/etcd:v3.5.33", "probePort": 2383, "order": order});
+        let spec = json!({"clusterName": "e", "nodeName": "cp1", "role": "Member", "seat": seat});
+        let mut member: EtcdMember = object("EtcdMember", spec, json!({}));
+        let relay =
+            RelayStatus { endpoint: "https://127.0.0.1:2384".into(), ..RelayStatus::default() };
+        member.status.as_mut().unwrap().relay = Some(relay);
+        let mut view = View::new(Goal::Pivot, "ns", 1);
+        view.observe(Duration::ZERO, &cluster, &[member]);
+        view.checklist.complete(Duration::ZERO);
+        view.advice("e", true).unwrap()
+    };
+    let join = "etcd-operator boot --join 10.0.0.1 --etcd-repository mirror.test/etcd \
+                --etcd-version 3.5.33 --namespace ns --cluster e";
+    let of_one = advice_for(1);
+    assert!(of_one.contains(&format!("\n  {join}\n")), "{of_one}");
+    assert!(of_one.ends_with("\n  kubectl -n ns scale etcd/e --replicas=3"), "{of_one}");
+    assert!(advice_for(3).ends_with(join));
 }
 
 #[test]

@@ -19,6 +19,8 @@ use super::stage::{Goal, Stage};
 use crate::names::{DEFAULT_CLUSTER, DEFAULT_NAMESPACE};
 
 const DEFAULT_RELAY_PORT: &str = "2384";
+/// The smallest number of members that keeps its quorum after a failure.
+const FAULT_TOLERANT_SIZE: i32 = 3;
 /// A request may fail while etcd changes its leader. The API must be unreachable this long to be
 /// reported.
 const OUTAGE_SHOWN_AFTER: Duration = Duration::from_secs(5);
@@ -84,6 +86,8 @@ pub(super) struct View {
     namespace: String,
     /// A status of an older generation describes an earlier run.
     generation: i64,
+    /// `spec.size`.
+    size: i32,
     status: EtcdClusterStatus,
     pub(super) checklist: Checklist<Stage>,
     pub(super) members: Vec<Member>,
@@ -103,6 +107,7 @@ impl View {
             goal,
             namespace: namespace.to_owned(),
             generation: generation.max(1),
+            size: 0,
             status: EtcdClusterStatus::default(),
             checklist: Checklist::new(),
             members: Vec::new(),
@@ -130,6 +135,7 @@ impl View {
         self.relay = members.iter().find_map(relay_url);
         self.image =
             members.iter().find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.clone()));
+        self.size = cluster.spec.size;
         self.status = status;
     }
 
@@ -170,11 +176,25 @@ impl View {
         let servers = self.etcd_servers()?;
         Some(if uses_kubeadm {
             let command = self.join_command(cluster)?;
+            let scaling = self.advice_on_scaling(cluster).unwrap_or_default();
             format!(
-                "On each further control-plane node, run this before `kubeadm join`:\n  {command}"
+                "On each further control-plane node, and on no worker, run this before `kubeadm \
+                 join`:\n  {command}{scaling}"
             )
         } else {
             format!("Configure the API servers with:\n  --etcd-servers={servers}")
+        })
+    }
+
+    /// A node that joins gets no member by itself.
+    fn advice_on_scaling(&self, cluster: &str) -> Option<String> {
+        (self.size < FAULT_TOLERANT_SIZE).then(|| {
+            format!(
+                "\nWhen there are {FAULT_TOLERANT_SIZE} control-plane nodes, scale etcd so that it \
+                 survives the loss of a node:\n  kubectl -n {} scale etcd/{cluster} \
+                 --replicas={FAULT_TOLERANT_SIZE}",
+                self.namespace
+            )
         })
     }
 
