@@ -7,6 +7,7 @@ use etcd_operator_agent as agent;
 use etcd_operator_client::process;
 use etcd_operator_command::help::{self, Group};
 use etcd_operator_command::output::{Format, Output};
+use etcd_operator_command::runtime::after_output;
 pub use etcd_operator_command::runtime::{block_on, fail};
 use etcd_operator_command::usage;
 use etcd_operator_controller as controller;
@@ -19,6 +20,8 @@ use etcd_operator_keeper::{self as keeper, DrillArgs, ImageCheckArgs};
 use etcd_operator_plugin::{self as plugin, KubectlArgs};
 use etcd_operator_recover::RecoverArgs;
 use etcd_operator_recover::rebuild::{self, RebuildArgs};
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 use crate::boot::BootArgs;
 use crate::completion::CompletionFlags;
@@ -54,9 +57,18 @@ const GROUPS: [Group; 5] = [
 pub fn run() -> ExitCode {
     etcd_operator_node::host::raise_open_files_limit();
     if plugin::is_called_by_kubectl() {
-        return plugin::run_program();
+        return after_output(plugin::run_program());
     }
-    help::parse::<Cli>(command()).command.run()
+    forbid_writes_by_other_users();
+    after_output(help::parse::<Cli>(command()).command.run())
+}
+
+/// Root runs the binaries and the manifests that the commands write on a node. With a lax umask,
+/// another user could replace those files through their directories. A stricter umask stays.
+fn forbid_writes_by_other_users() {
+    let writes_by_others = Mode::WGRP | Mode::WOTH;
+    let inherited = umask(writes_by_others);
+    umask(inherited | writes_by_others);
 }
 
 /// The command line of `etcd-operator`, with its whole help.

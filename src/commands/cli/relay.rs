@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use etcd_operator_client::process::start_logging;
-use etcd_operator_command::output::outln;
+use etcd_operator_command::output::say;
 use etcd_operator_command::runtime;
 use etcd_operator_relay::files::Paths;
 use etcd_operator_relay::process::{self, RelayError, WorkerArgs};
@@ -110,8 +110,8 @@ impl Install {
         relay.install(self.boot_endpoint, &self.image, installed)?;
         let done =
             if is_unchanged { "The relay is installed already" } else { "Installed the relay" };
-        outln!("{done}: {}", relay.manifest().display());
-        outln!("Start the API server on this node with:\n  --etcd-servers={}", relay.url()?);
+        say!("{done}: {}", relay.manifest().display());
+        say!("Start the API server on this node with:\n  --etcd-servers={}", relay.url()?);
         Ok(())
     }
 }

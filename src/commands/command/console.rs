@@ -1,10 +1,9 @@
 //! Where a command's text goes. With `-o json` that is stderr, so that stdout has only the JSON.
 
 use std::fmt::Display;
-use std::io::Write as _;
 use std::time::Duration;
 
-use crate::output::{print, printable};
+use crate::output::{print, print_to_stderr};
 use crate::progress::{Follower, log_line};
 
 /// The stream for the administrator's text.
@@ -22,7 +21,7 @@ impl Console {
         let line = format!("{text}\n");
         match self {
             Self::Stdout => print(&line),
-            Self::Stderr => drop(std::io::stderr().write_all(printable(&line).as_bytes())),
+            Self::Stderr => print_to_stderr(&line),
         }
     }
 

@@ -1,6 +1,7 @@
 //! Output that the commands share: tables, sizes, durations and colours.
 
-use std::io::Write as _;
+use std::io::{self, Write as _};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -70,10 +71,27 @@ pub fn printable(text: &str) -> String {
     text.chars().map(escape).collect()
 }
 
-/// Prints text that may contain untrusted input. A closed pipe (`| head`) is ignored, so that it
-/// does not abort a command half way.
+/// The first failure to write to stdout, other than a closed pipe.
+static STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// Prints text that may contain untrusted input. A failure does not abort a command half way: a
+/// closed pipe (`| head`) is ignored, and any other failure is reported when the command ends.
 pub fn print(text: &str) {
-    let _ = std::io::stdout().write_all(printable(text).as_bytes());
+    if let Err(error) = io::stdout().write_all(printable(text).as_bytes())
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        STDOUT_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Like [`print()`], to stderr. A failure is ignored, because nothing could report it.
+pub fn print_to_stderr(text: &str) {
+    let _ = io::stderr().write_all(printable(text).as_bytes());
+}
+
+/// Why a part of the output is lost, as on a full disk.
+pub(crate) fn stdout_error() -> Option<&'static io::Error> {
+    STDOUT_ERROR.get()
 }
 
 /// Prints a line with [`print()`].
@@ -81,24 +99,19 @@ pub fn print(text: &str) {
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::print(&(format!($($text)*) + "\n")) };
 }
-/// `println!` for text that may contain untrusted input.
-#[macro_export]
-macro_rules! outln {
-    ($($text:tt)*) => { println!("{}", $crate::output::printable(&format!($($text)*))) };
-}
-/// `eprintln!` for text that may contain untrusted input.
+/// Prints a line to stderr with [`print_to_stderr`].
 #[macro_export]
 macro_rules! errln {
-    ($($text:tt)*) => { eprintln!("{}", $crate::output::printable(&format!($($text)*))) };
+    ($($text:tt)*) => { $crate::output::print_to_stderr(&(format!($($text)*) + "\n")) };
 }
-pub use {errln, outln, say};
+pub use {errln, say};
 
 /// Asks a question, and returns whether the answer is yes.
 pub fn confirm(question: &str) -> bool {
-    eprint!("{question} [y/N] ");
-    let answer = std::io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
-    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
-        eprintln!();
+    print_to_stderr(&format!("{question} [y/N] "));
+    let answer = io::stdin().lines().next().and_then(Result::ok).unwrap_or_default();
+    if !io::IsTerminal::is_terminal(&io::stdin()) {
+        print_to_stderr("\n");
     }
     ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use tokio::runtime::Builder;
 
-use crate::output::errln;
+use crate::output::{errln, stdout_error};
 
 /// Without optimization, as in the demo, a reconcile needs more than tokio's 2 MiB. Only pages that
 /// are used take memory.
@@ -45,6 +45,14 @@ fn run(mut runtime: Builder, command: impl Future<Output = ExitCode>) -> ExitCod
 /// Prints the error, if there is one, and returns exit code 0 or 1.
 pub fn exit_code<E: Display>(result: Result<(), E>) -> ExitCode {
     result.map_or_else(|error| fail(&error.to_string()), |()| ExitCode::SUCCESS)
+}
+
+/// The exit code of a command that has ended with `code`. It is no success if its output is lost.
+#[must_use]
+pub fn after_output(code: ExitCode) -> ExitCode {
+    let Some(error) = stdout_error() else { return code };
+    let failure = fail(&format!("cannot write the output: {error}"));
+    if code == ExitCode::SUCCESS { failure } else { code }
 }
 
 /// Prints an error and returns exit code 1.

@@ -4,5 +4,5 @@ use std::process::ExitCode;
 
 fn main() -> ExitCode {
     etcd_operator_tls::install_provider();
-    etcd_operator_plugin::run_program()
+    etcd_operator_command::runtime::after_output(etcd_operator_plugin::run_program())
 }

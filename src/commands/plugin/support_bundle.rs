@@ -13,7 +13,7 @@ use std::time::Duration;
 use clap::Args;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
 use etcd_operator_client::clock;
-use etcd_operator_command::output::{errln, outln};
+use etcd_operator_command::output::{errln, say};
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use kube::ResourceExt;
@@ -263,7 +263,7 @@ impl Archive {
         self.tar
             .finish()
             .map_err(|source| KubectlError::File { path: self.path.clone(), source })?;
-        outln!(
+        say!(
             "Wrote {}. Review it before you share it: it contains node names, addresses and object \
              names.",
             self.path.display()

@@ -7,7 +7,7 @@ use etcd_operator_backup::{Address, DiskReserve, directory_of};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::{HistoryFlag, To};
-use etcd_operator_command::output::outln;
+use etcd_operator_command::output::say;
 
 use super::error::SnapshotError;
 use super::read::write_snapshot;
@@ -44,7 +44,7 @@ impl Get {
         let backup = self.history.choose(self.bucket_ca.open(&self.backup).await?)?;
         let (bytes, sha256) =
             write_snapshot(&backup, &self.to, self.identity.keys(), &self.out, &reserve).await?;
-        outln!("{}: {bytes} bytes, SHA-256 of the database {sha256}", self.out.display());
+        say!("{}: {bytes} bytes, SHA-256 of the database {sha256}", self.out.display());
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use etcd_operator_backup::{Address, DiskReserve, Identities, Location, Progress, Stage, Transfer};
 use etcd_operator_client::clock;
 use etcd_operator_command::moment::To;
-use etcd_operator_command::output::{size, style};
+use etcd_operator_command::output::{errln, size, style};
 use etcd_operator_etcd::db::Db;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
@@ -79,7 +79,7 @@ async fn redraw(first_verb: &'static str, progress: Arc<Progress>) {
         let verb = if matches!(stage, Stage::Reading) { first_verb } else { "verified" };
         let text = format!("{} of {} {verb}", size(done), size(total));
         if bar.is_hidden() {
-            eprintln!("{text} ({}%)", (done.saturating_mul(100) / total).min(100));
+            errln!("{text} ({}%)", (done.saturating_mul(100) / total).min(100));
         } else {
             bar.update(|state| {
                 state.set_len(total);

@@ -9,7 +9,7 @@ use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::{HistoryFlag, To};
-use etcd_operator_command::output::{errln, outln, size};
+use etcd_operator_command::output::{errln, say, size};
 use etcd_operator_etcd::db::{Db, DbError};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -85,7 +85,7 @@ impl Restore {
             dir.sync_all()
         });
         synced.map_err(SnapshotError::file(&self.data_dir))?;
-        outln!(
+        say!(
             "{}: restored {} into a new cluster; SHA-256 of the database {sha256}",
             self.data_dir.display(),
             size(bytes)

@@ -2,7 +2,7 @@
 
 use etcd_operator_backup::history::Damage;
 use etcd_operator_backup::{Address, Backup, Manifest, Verified};
-use etcd_operator_command::output::{Format, Output, errln, outln, size, table};
+use etcd_operator_command::output::{self, Format, Output, errln, say, size, table};
 use serde_json::{Value, json};
 
 pub(super) const NO_BACKUPS: &str = "no backups found; files without a manifest, such as the snapshots \
@@ -51,7 +51,7 @@ pub(super) fn print(format: Format, rows: &[Row]) {
                 }
                 object
             };
-            outln!("{}", Value::Array(rows.iter().map(json).collect()));
+            say!("{}", Value::Array(rows.iter().map(json).collect()));
         }
         Output::Table => {
             let mut cells = vec![
@@ -72,7 +72,7 @@ pub(super) fn print(format: Format, rows: &[Row]) {
                     row.file.clone(),
                 ]
             }));
-            print!("{}", table(&cells));
+            output::print(&table(&cells));
         }
     }
 }

@@ -10,7 +10,7 @@ use etcd_operator_backup::{Address, directory_of};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::links::DAMAGED_DATA;
 use etcd_operator_command::location::{AddressParser, BucketCaFlag};
-use etcd_operator_command::output::{Format, Output, errln, outln, printable};
+use etcd_operator_command::output::{Format, Output, errln, printable, say};
 use etcd_operator_plan::sources::{History, Kind, Loss, Others};
 use etcd_operator_recover::sources::{Evaluated, Offer, Sources, evaluate};
 use etcd_operator_salvage::{BackupUse, Doubt, Error, Input, Report, salvage, salvage_backup};
@@ -127,17 +127,17 @@ impl Salvage {
 
     fn print(&self, report: &Report) {
         match self.format.output {
-            Output::Json => outln!("{}", serde_json::json!(report)),
+            Output::Json => say!("{}", serde_json::json!(report)),
             Output::Table => {
-                outln!("{}", printable(&format!("{}: {report}", self.out.display())));
+                say!("{}", printable(&format!("{}: {report}", self.out.display())));
                 if report.other_voters > 0 {
-                    outln!(
+                    say!(
                         "This is one of {} members. The others may have later writes: salvage each, \
                          and compare the revisions",
                         report.other_voters + 1
                     );
                 }
-                outln!(
+                say!(
                     "Restore it with a revision bump, and keep the damaged data: see {DAMAGED_DATA}"
                 );
             }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_client::clock::{self, Instant};
-use etcd_operator_command::output::{outln, table};
+use etcd_operator_command::output::{say, table};
 use etcd_operator_command::progress::screen::Screen;
 use serde_json::{Value, json};
 
@@ -37,7 +37,7 @@ impl<'a> Reporter<'a> {
     /// `generation` is the first generation of the EtcdCluster whose status belongs to this run.
     pub(super) fn start(args: &'a PivotArgs, screen: &'a Screen, generation: i64) -> Self {
         if args.output == Output::Text {
-            outln!("{}", summary::heading(args));
+            say!("{}", summary::heading(args));
         }
         Self {
             args,
@@ -75,7 +75,7 @@ impl<'a> Reporter<'a> {
         match self.args.output {
             Output::Text if self.screen.is_live() => self.screen.draw(&view.frame(now)),
             Output::Text => {
-                self.log.borrow_mut().changes(&view, now).iter().for_each(|line| outln!("{line}"))
+                self.log.borrow_mut().changes(&view, now).iter().for_each(|line| say!("{line}"))
             }
             Output::Json => {}
         }
@@ -109,7 +109,7 @@ impl<'a> Reporter<'a> {
         }
         if self.args.output == Output::Text && !checks.is_empty() {
             let header = ["NODE", "CHECK", "RESULT", "MESSAGE"].map(str::to_owned);
-            outln!("{}", table(&[&[header], checks].concat()));
+            say!("{}", table(&[&[header], checks].concat()));
         }
     }
 
@@ -123,8 +123,8 @@ impl<'a> Reporter<'a> {
         let took = self.started.elapsed();
         let advice = self.view.borrow().advice(&self.args.name, self.uses_kubeadm.get());
         match self.args.output {
-            Output::Text => outln!("{}", summary::text(self.args, outcome, took, advice)),
-            Output::Json => outln!("{}", summary::json(self.args, outcome)),
+            Output::Text => say!("{}", summary::text(self.args, outcome, took, advice)),
+            Output::Json => say!("{}", summary::json(self.args, outcome)),
         }
     }
 
@@ -134,7 +134,7 @@ impl<'a> Reporter<'a> {
             if let Some(fields) = object.as_object_mut() {
                 fields.insert("seconds".into(), self.started.elapsed().as_secs_f32().into());
             }
-            outln!("{object}");
+            say!("{object}");
         }
     }
 

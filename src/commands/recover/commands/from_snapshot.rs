@@ -10,7 +10,7 @@ use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::location::AddressParser;
 use etcd_operator_command::moment::{HistoryFlag, To};
-use etcd_operator_command::output::outln;
+use etcd_operator_command::output::say;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::disk::LOG_RESERVE;
@@ -55,7 +55,7 @@ impl FromSnapshot {
         // A download may take minutes, so this refusal comes first.
         check_others_gone(&paths, &report, &self.others.gone).await?;
         if let Some(own) = report.own() {
-            outln!(
+            say!(
                 "Note: this node has intact member data up to term {} and index {}; `recover \
                  from-survivor` may lose less",
                 own.last_term,
@@ -64,7 +64,7 @@ impl FromSnapshot {
         }
         let backup = Location::open(&self.snapshot, self.url_ca.as_deref()).await?;
         let backup = self.history.choose(backup)?;
-        outln!("{backup}: {}", self.describe_loss(&backup).await?);
+        say!("{backup}: {}", self.describe_loss(&backup).await?);
         check_space(&paths, known_size(&self.snapshot)?)?;
         let source = self.evaluate(&backup, &paths, rebuild.sources.new_file("backup.db")).await?;
         rebuild.sources.add(source);
@@ -94,10 +94,10 @@ impl FromSnapshot {
         out: PathBuf,
     ) -> Result<Evaluated, RecoverError> {
         let name = backup.to_string();
-        outln!("reading {name} ...");
+        say!("reading {name} ...");
         let bytes = self.unpack(backup, paths, &out).await?;
         verify_snapshot(&out, &name)?;
-        outln!("verified a snapshot of {bytes} bytes");
+        say!("verified a snapshot of {bytes} bytes");
         let revision = Db::open(&out).and_then(|mut db| db.revision()).unwrap_or(0);
         let mut source = Evaluated::new(name, Kind::Backup, Condition::Verified, revision);
         source.source.keys =

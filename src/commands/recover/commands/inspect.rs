@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
-use etcd_operator_command::output::{Format, Output, outln, table};
+use etcd_operator_command::output::{Format, Output, print, say, table};
 use etcd_operator_command::runtime::{block_on, fail};
 use etcd_operator_plan::survivor::compare;
 use etcd_operator_types::inspection::{Data, Report};
@@ -38,7 +38,7 @@ impl Inspect {
     async fn report_this_node(&self) -> Result<(), RecoverError> {
         let report = collect(&self.target).await?;
         match self.format.output {
-            Output::Json => outln!("{}", serde_json::to_string_pretty(&report)?),
+            Output::Json => say!("{}", serde_json::to_string_pretty(&report)?),
             Output::Table => print_reports(std::slice::from_ref(&report)),
         }
         Ok(())
@@ -51,10 +51,10 @@ impl Inspect {
         };
         let verdict = compare(&reports);
         match self.format.output {
-            Output::Json => outln!("{}", serde_json::json!(verdict)),
+            Output::Json => say!("{}", serde_json::json!(verdict)),
             Output::Table => {
                 print_reports(&reports);
-                outln!("\n{verdict}");
+                say!("\n{verdict}");
             }
         }
         if verdict.survivor.is_some() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
@@ -79,22 +79,22 @@ fn print_reports(reports: &[Report]) {
     for report in reports {
         rows.extend(report.data.iter().map(|data| row(report, data)));
     }
-    print!("{}", table(&rows));
+    print(&table(&rows));
     for report in reports {
         if report.data.is_empty() {
-            outln!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
+            say!("{}: no data of {}/{}", report.node, report.namespace, report.cluster);
         }
         let version =
             if report.etcd_version.is_empty() { "(unknown version)" } else { &report.etcd_version };
-        outln!(
+        say!(
             "{}: etcd {version}; keeper: {} {}: {}",
             report.node,
             report.phase,
             report.reason,
             report.message
         );
-        outln!("{}: {}", report.node, report.quorum_summary());
-        outln!("{}: certificates: {}", report.node, certificates::summary(&report.certificates));
+        say!("{}: {}", report.node, report.quorum_summary());
+        say!("{}: certificates: {}", report.node, certificates::summary(&report.certificates));
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_client::clock;
-use etcd_operator_command::output::outln;
+use etcd_operator_command::output::say;
 use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers, relay};
@@ -86,7 +86,7 @@ impl RenewCerts {
         }
         let (order, peers) = member(&paths)?;
         let now = clock::now();
-        outln!("{node}: the time on this node is {now}; make sure that is correct");
+        say!("{node}: the time on this node is {now}; make sure that is correct");
         let (ca, new_root) = self.authority(&paths, order.as_ref(), now)?;
         // Everything is signed before anything is written, so that a failure changes nothing.
         let leaves = leaves(&paths).into_iter().map(|(name, usage)| read_leaf(&paths, name, usage));
@@ -103,9 +103,9 @@ impl RenewCerts {
         }
         let replaces_ca = new_root.is_some();
         if replaces_ca {
-            outln!("  ca.crt has expired: --ca-cert replaces it, and etcd must be restarted");
+            say!("  ca.crt has expired: --ca-cert replaces it, and etcd must be restarted");
             if paths.api_server_pki().is_dir() {
-                outln!("  The API server's ca.crt is replaced too, so restart that as well");
+                say!("  The API server's ca.crt is replaced too, so restart that as well");
             }
         }
         // The CA is written last. After an interruption, the next run then still finds it expired,
@@ -120,7 +120,7 @@ impl RenewCerts {
             write_text(&path, pem.as_bytes())
                 .map_err(|source| RecoverError::WriteCertificate { path, source })?;
         }
-        outln!("{}\n{NEXT_STEPS}", if replaces_ca { RESTART } else { NO_RESTART });
+        say!("{}\n{NEXT_STEPS}", if replaces_ca { RESTART } else { NO_RESTART });
         Ok(())
     }
 
@@ -139,14 +139,14 @@ impl RenewCerts {
         let Some(why) = renewal_reason(leaf, required, now).or_else(forced) else {
             let name = leaf.name;
             let expires = expiry(&leaf.current);
-            outln!("  {name}.crt: valid until {expires}, unchanged (use --force to renew it)");
+            say!("  {name}.crt: valid until {expires}, unchanged (use --force to renew it)");
             return Ok(None);
         };
         let (ips, dns) = merged_names(&leaf.current, &addresses.all);
         let names = if is_client { Names::default() } else { Names { ips: &ips, dns: &dns } };
         let subject = if leaf.usage == Usage::ApiServer { pki::API_SERVER } else { node };
         let signed = ca.sign(&leaf.request, subject, leaf.usage, names, now)?;
-        outln!("  {}.crt {why}: {}", leaf.name, self.describe(&signed));
+        say!("  {}.crt {why}: {}", leaf.name, self.describe(&signed));
         Ok(Some(signed))
     }
 

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use etcd_operator_command::console::Console;
-use etcd_operator_command::output::outln;
+use etcd_operator_command::output::say;
 use etcd_operator_node::contract::Source;
 
 use crate::collect::collect;
@@ -26,11 +26,11 @@ impl Retire {
         let report = collect(&self.target).await?;
         check_quorum_lost(&report)?;
         if report.is_retired {
-            outln!("{} is already retired", report.node);
+            say!("{} is already retired", report.node);
             return Ok(());
         }
         if report.removed {
-            outln!(
+            say!(
                 "the member on {} was removed from the cluster and cannot run again; there is \
                  nothing to retire",
                 report.node

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use etcd_operator_client::clock;
 use etcd_operator_command::console::Console;
-use etcd_operator_command::output::{Format, Output, outln};
+use etcd_operator_command::output::{Format, Output, say};
 use etcd_operator_node::contract::{Recovery, RecoveryStep, Source, State};
 use etcd_operator_node::files::read;
 use serde::de::DeserializeOwned;
@@ -67,12 +67,12 @@ impl Status {
         match self.format.output {
             Output::Json => {
                 let State { recovery, phase, reason, .. } = state;
-                outln!("{}", json!({"recovery": recovery, "phase": phase, "reason": reason}));
+                say!("{}", json!({"recovery": recovery, "phase": phase, "reason": reason}));
             }
             Output::Table => {
                 print_recovery(&state);
                 let checked = certificates::check_all(&paths, clock::now());
-                outln!("certificates: {}", certificates::summary(&checked));
+                say!("certificates: {}", certificates::summary(&checked));
             }
         }
         Ok(())
@@ -81,18 +81,16 @@ impl Status {
 
 fn print_recovery(state: &State) {
     let Some(recovery) = &state.recovery else {
-        outln!("no recovery has been requested on this node");
+        say!("no recovery has been requested on this node");
         return;
     };
-    outln!("{}", describe(recovery));
+    say!("{}", describe(recovery));
     if recovery.step == RecoveryStep::Done
         && LineageState::of(state, recovery.lineage) == LineageState::Unrecorded
     {
-        outln!(
-            "etcd is not serving the recovered data yet; do not start any other node until it is"
-        );
+        say!("etcd is not serving the recovered data yet; do not start any other node until it is");
     }
-    outln!("keeper: {} {}: {}", state.phase, state.reason, state.message);
+    say!("keeper: {} {}: {}", state.phase, state.reason, state.message);
 }
 
 fn read_json<T: DeserializeOwned>(path: PathBuf) -> Result<Option<T>, RecoverError> {

@@ -1,0 +1,168 @@
+//! The user's own configuration for kubeadm.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use etcd_operator_pki::validity;
+use serde_json::json;
+
+use super::{ADDRESS, CA, CONFIG, Disk, OWN};
+use crate::doctor::harness::text;
+
+fn kubeadm_path() -> PathBuf {
+    PathBuf::from(std::env::var("KUBE_BIN").unwrap()).join("kubeadm")
+}
+
+fn kubeadm(args: &[&str]) -> String {
+    let output = Command::new(kubeadm_path()).args(args).output().unwrap();
+    assert!(output.status.success(), "{}", text(&output));
+    String::from_utf8(output.stdout).unwrap()
+}
+
+fn disk_with_kubeadm() -> Disk {
+    let disk = Disk::new();
+    fs::create_dir(disk.path("bin")).unwrap();
+    std::os::unix::fs::symlink(kubeadm_path(), disk.path("bin/kubeadm")).unwrap();
+    disk
+}
+
+fn document(kind: &str, fields: &str) -> String {
+    format!("---\napiVersion: kubeadm.k8s.io/v1beta4\nkind: {kind}Configuration\n{fields}\n")
+}
+
+#[test]
+fn settings_of_the_wrong_form_are_refused_and_never_dropped() {
+    let disk = Disk::new();
+    for (version, kind, fields, phrase) in [
+        (
+            "v1beta4",
+            "Cluster",
+            "apiServer: {extraArgs: {a: b}}",
+            "apiServer.extraArgs must be a list",
+        ),
+        ("v1beta3", "Cluster", "apiServer: {extraArgs: [{name: a}]}", "extraArgs must be a map"),
+        (
+            "v1beta4",
+            "Init",
+            "nodeRegistration: {kubeletExtraArgs: {a: b}}",
+            "kubeletExtraArgs must",
+        ),
+        ("v1beta4", "Init", "nodeRegistration: {ignorePreflightErrors: Swap}", "must be a list"),
+        ("v1beta2", "Cluster", "clusterName: old", "kubeadm config migrate"),
+    ] {
+        let config = format!(
+            "{{apiVersion: kubeadm.k8s.io/{version}, kind: {kind}Configuration, {fields}}}"
+        );
+        disk.changes_nothing(&[ADDRESS, "--config", &disk.write("own.yaml", &config)], 2, phrase);
+    }
+}
+
+#[test]
+#[ignore = "needs kubeadm"]
+fn kubeadm_accepts_its_own_defaults_with_the_settings_of_boot() {
+    let disk = disk_with_kubeadm();
+    let own = kubeadm(&[
+        "config",
+        "print",
+        "init-defaults",
+        "--component-configs=KubeProxyConfiguration",
+    ])
+    .replace("imageRepository: registry.k8s.io", "imageRepository: mirror.test/k8s")
+    .replace("/etc/kubernetes/pki", "/etc/kubernetes/ssl")
+    .replace("dataDir: /var/lib/etcd", "dataDir: /mnt/etcd");
+    let own = disk.write("own.yaml", &format!("\u{feff}{}", own.replace('\n', "\r\n")));
+    let flags = [
+        ADDRESS,
+        "--config",
+        &own,
+        "--control-plane-endpoint=api.test",
+        "--pod-network-cidr=10.244.0.0/16",
+        "--apiserver-cert-extra-sans=a.test,b.test",
+        "--cri-socket=unix:///run/crio/crio.sock",
+    ];
+    assert!(disk.boot(&flags, 0, "mirror.test/k8s/etcd:v").contains("etcd.local.dataDir"));
+
+    kubeadm(&["config", "validate", "--config", &disk.path(CONFIG).display().to_string()]);
+    let [init, cluster, proxy] = &disk.config()[..] else { panic!("{:?}", disk.config()) };
+    assert_eq!(init["nodeRegistration"]["ignorePreflightErrors"], json!(["ExternalEtcdVersion"]));
+    assert!(init["nodeRegistration"]["kubeletExtraArgs"].to_string().contains("192.0.2.1"));
+    assert_eq!(cluster["etcd"]["external"]["certFile"], format!("/{OWN}/api-server/client.crt"));
+    assert_eq!(cluster["networking"]["podSubnet"], "10.244.0.0/16");
+    assert_eq!(cluster["apiServer"]["certSANs"], json!(["a.test", "b.test"]));
+    assert_eq!(init["nodeRegistration"]["criSocket"], "unix:///run/crio/crio.sock");
+    assert_eq!(proxy["kind"], "KubeProxyConfiguration");
+    assert!(disk.path("etc/kubernetes/ssl/etcd/ca.key").exists());
+}
+
+#[test]
+#[ignore = "needs kubeadm"]
+fn what_kubeadm_init_would_reject_is_refused_and_nothing_else() {
+    let disk = disk_with_kubeadm();
+    let cluster = document("Cluster", "clusterName: first");
+    for (config, code, phrase) in [
+        (cluster.clone() + &document("Cluster", "clusterName: second"), 2, "specified twice"),
+        (cluster.replace("v1beta4", "v1beta9"), 2, "kubeadm config validate"),
+        (document("Cluster", "networking: {podSubnet: nonsense}"), 2, "podSubnet"),
+        (document("Cluster", "typo: 1"), 0, "unknown field \"typo\""),
+        (cluster.clone() + &document("Join", ""), 0, "dry run"),
+    ] {
+        let file = disk.write("own.yaml", &config);
+        let printed =
+            disk.changes_nothing(&[ADDRESS, "--dry-run", "--config", &file], code, phrase);
+        assert!(!printed.contains("from the internet"), "{printed}");
+    }
+}
+
+#[test]
+fn a_setting_that_would_bypass_the_relay_or_get_lost_is_named_with_its_cure() {
+    let disk = Disk::new();
+    let servers =
+        |url: &str| format!("apiServer: {{extraArgs: [{{name: etcd-servers, value: '{url}'}}]}}");
+    for (fields, code, phrase) in [
+        (servers("https://db:2379"), 2, "etcd-servers in apiServer.extraArgs"),
+        (servers("https://127.0.0.1:2384"), 0, "dry run"),
+        ("etcd: {local: {dataDir: /mnt/etcd}}".into(), 0, "--data-root"),
+        ("etcd: {local: {extraArgs: [{name: metrics, value: basic}]}}".into(), 0, "spec.etcd"),
+    ] {
+        let file = disk.write("own.yaml", &document("Cluster", &fields));
+        disk.changes_nothing(&[ADDRESS, "--dry-run", "--config", &file], code, phrase);
+    }
+}
+
+#[test]
+fn it_says_when_kubeadm_refuses_to_ignore_all_checks() {
+    let disk = Disk::new();
+    let note = "refuses --ignore-preflight-errors=all";
+    disk.boot(&[ADDRESS], 0, note);
+    let config = document("Init", "nodeRegistration: {ignorePreflightErrors: [all]}");
+    let file = disk.write("own.yaml", &config);
+    assert!(!disk.boot(&[ADDRESS, "--config", &file], 0, "").contains(note));
+}
+
+#[test]
+#[ignore = "needs kubeadm"]
+fn the_printed_steps_give_etcds_ca_the_validity_of_the_configuration() {
+    const YEAR: i64 = 365 * 24 * 3600;
+    let disk = Disk::new();
+    let of_100_years = "caCertificateValidityPeriod: 876000h";
+    let own = disk.write("own.yaml", &document("Cluster", of_100_years));
+    let printed = disk.boot(&[ADDRESS, "--config", &own], 0, "kubeadm init phase certs etcd-ca");
+
+    for dir in [disk.path("etc/kubernetes/pki/etcd"), disk.path(OWN)] {
+        assert!(printed.contains(dir.to_str().unwrap()), "{printed}");
+        fs::remove_dir_all(dir).unwrap();
+    }
+    // With a version, kubeadm looks none up on the internet.
+    let on_disk = format!(
+        "{of_100_years}\ncertificatesDir: {}\nkubernetesVersion: {}",
+        disk.path("etc/kubernetes/pki").display(),
+        kubeadm(&["version", "--output=short"]).trim()
+    );
+    let init = document("Init", "localAPIEndpoint: {advertiseAddress: 192.0.2.1}");
+    let for_kubeadm = disk.write("on-disk.yaml", &(init + &document("Cluster", &on_disk)));
+    kubeadm(&["init", "phase", "certs", "etcd-ca", "--config", &for_kubeadm]);
+    assert!(!disk.boot(&[ADDRESS, "--config", &own], 0, "").contains("has no effect"));
+    let valid = validity(&fs::read_to_string(disk.path(CA)).unwrap()).unwrap();
+    assert_eq!((valid.end - valid.start) / YEAR, 100);
+}
