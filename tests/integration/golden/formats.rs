@@ -15,8 +15,16 @@ use super::facts::released;
 use super::{files_below, read, repository};
 
 /// The directories in `tests/fixtures` with files that must stay readable.
-const RELEASES: &[&str] =
-    &["format-1", "format-2", "format-3", "format-4", "release-0.4.0", "release-0.5.0"];
+const RELEASES: &[&str] = &[
+    "format-1",
+    "format-2",
+    "format-3",
+    "format-4",
+    "format-5",
+    "release-0.4.0",
+    "release-0.5.0",
+    "release-0.6.0",
+];
 
 /// The samples hold every field and enum variant of each format, and its smallest valid document.
 #[test]
@@ -44,11 +52,12 @@ fn files_written_by_the_releases_survive_a_round_trip() {
     assert!(lost.is_empty(), "incompatible with tests/fixtures:\n{}", lost.join("\n"));
 }
 
-/// The format of a JSON file. Outside of `documents/`, it is a part of a backup.
+/// The format of a JSON file. Outside of `documents/` and of a node's directory, it is a part of a
+/// backup.
 fn format_of(file: &Path) -> Option<&str> {
     let stem = file.file_name()?.to_str()?.strip_suffix(".json")?;
     match file.parent()?.file_name()?.to_str()? {
-        "documents" => stem.split('.').next(),
+        "documents" | "kube-etcd" => stem.split('.').next(),
         "keys" => Some("keys-manifest"),
         _ => Some("backup-manifest"),
     }

@@ -20,6 +20,7 @@ use super::sources::{kebab_case_literals, production_code};
 /// The first word of a fact, the directory whose code writes the name, and how the name appears
 /// there.
 const SEARCHED: &[(&str, &str, &str)] = &[
+    ("address-parameter", "src/lib/backup/location", r#""{}""#),
     ("adopted-node-state", "src/pods/controller", r#"=> "{}""#),
     ("annotation-or-label", "src", r#""{}""#),
     ("backup-directory", "src/pods/controller", r#""{}""#),
@@ -55,7 +56,7 @@ const SEARCHED: &[(&str, &str, &str)] = &[
     ("restore-refusal", "src/lib/api", r#""{}""#),
 ];
 
-const ERROR_KINDS: [ErrorKind; 14] = [
+const ERROR_KINDS: [ErrorKind; 16] = [
     ErrorKind::Unreachable,
     ErrorKind::Timeout,
     ErrorKind::MemberNotFound,
@@ -66,6 +67,8 @@ const ERROR_KINDS: [ErrorKind; 14] = [
     ErrorKind::TooManyLearners,
     ErrorKind::NotLeader,
     ErrorKind::NoLeader,
+    ErrorKind::LeaderChanged,
+    ErrorKind::ProposalDropped,
     ErrorKind::LearnerCannotServe,
     ErrorKind::Compacted,
     ErrorKind::Denied,

@@ -6,6 +6,7 @@
 
 mod adopted;
 mod binary;
+mod boot;
 mod cli;
 mod crds;
 mod deploy;

@@ -238,6 +238,10 @@ fn snapshot() {
         ("snapshot verify", "a continuous backup", "-o json ../format-3/continuous"),
         ("snapshot list", "two histories", "-o json ../release-0.5.0/continuous"),
         ("snapshot verify", "two histories", "-o json ../release-0.5.0/continuous"),
+        ("snapshot list", "an ambiguous store", "-o json ../release-0.6.0/ambiguous"),
+        ("snapshot verify", "an ambiguous store", "-o json ../release-0.6.0/ambiguous"),
+        ("snapshot list", "a settled store", "-o json ../release-0.6.0/settled"),
+        ("snapshot verify", "a settled store", "-o json ../release-0.6.0/settled"),
         ("snapshot list", "saved keys", "-o json ../release-0.5.0/with-keys"),
         (
             "snapshot verify",

@@ -106,7 +106,15 @@ fn an_etcd_that_starts_empty_does_not_replace_its_backup_until_a_writer_says_so(
 
 #[test]
 fn the_stores_of_format_5_are_read() {
-    let fixtures = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/format-5");
+    for directory in ["format-5", "release-0.6.0"] {
+        assert_stores_are_read(&format!(
+            "{}/tests/fixtures/{directory}",
+            env!("CARGO_MANIFEST_DIR")
+        ));
+    }
+}
+
+fn assert_stores_are_read(fixtures: &str) {
     let out = temp_dir();
     let get = |store: &str, flags: &[&str], phrase: &str| {
         let file = out.path().join(store);
@@ -122,7 +130,7 @@ fn the_stores_of_format_5_are_read() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_clones_snapshot_raises_the_question_and_the_recorder_stays_in_its_history() {
     let mut scene = Scene::start(Storage::Plain);
     scene.put("real", 20, "value");
@@ -160,7 +168,7 @@ fn a_clones_snapshot_raises_the_question_and_the_recorder_stays_in_its_history()
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_clone_that_is_ahead_does_not_become_the_end_of_a_recording() {
     let bump = ["--bump-revision=1000", "--mark-compacted"];
     for (storage, flags) in [(Storage::Plain, &bump[..]), (Storage::Encrypted, &[])] {
@@ -228,7 +236,7 @@ fn a_scheduled_backup_keeps_the_state_before_a_fall_and_reports_it() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_original_that_lives_beside_its_clone_stays_in_its_history_without_a_recorder() {
     let scene = Scene::start(Storage::Plain);
     let backups = temp_dir();
