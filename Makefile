@@ -39,10 +39,10 @@ ON_BED = KUBECONFIG=target/bed/admin.kubeconfig target/bed/bin/etcd-operator
 EXHAUSTIVE = WORLD_ALL=1 PATH="$$(tests/tools.sh nextest):$$PATH" \
 	cargo nextest run --locked --cargo-profile exhaustive --profile exhaustive --run-ignored all --no-capture
 
-.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check lint test integration core-soak soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts disasters small-disk test-arm64 check-macos bench bench-adopted bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs site dist dist-tag publish advisories build build-release toolchain packages claim-target
+.PHONY: help demo demo-kubeadm demo-kind kind-image bed bed-kubeadm adopt release pivot handover bed-down check lint test test-long integration core-soak soak soak-status model model-relay year conformance crash-points power-cuts salvage-cuts disasters small-disk test-arm64 check-macos bench bench-adopted bench-backup bench-history bench-usage bench-relay mutants fuzz fuzz-chains crds docs site dist dist-tag publish advisories build build-release toolchain packages claim-target
 
 help: ## This list
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@sed -nE 's/^##@ /\n/p; s/^([a-z0-9-]+):.*## /  \1\t/p' $(MAKEFILE_LIST) | expand -t 18
 
 toolchain:
 	@tests/toolchain.sh
@@ -60,7 +60,9 @@ build: toolchain
 build-release: toolchain
 	@cargo build --locked --release -p etcd-operator --bin etcd-operator
 
-demo: ## Installs the package on a real control plane, pivots, scales, heals and restores; without root it uses kind (KEEP=1 leaves the bed up)
+##@ Demos
+
+demo: ## Runs the README's commands on real nodes, then heals, scales in and undeletes; without root it uses kind (KEEP=1 leaves the bed up)
 	@tests/demo.sh
 
 demo-kubeadm: ## Creates a cluster with kubeadm, adopts its etcd, cuts the power, undeletes a namespace, and releases it
@@ -69,8 +71,36 @@ demo-kubeadm: ## Creates a cluster with kubeadm, adopts its etcd, cuts the power
 demo-kind: ## Pivots and scales on kind, and kills the leader's container; needs Docker, kind and Rust, and no root (KEEP=1, NODE_IMAGE=)
 	@tests/kind/demo.sh
 
-kind-image: ## Builds the image localhost/etcd-operator:kind in Docker, and the commands in target/kind/bin
-	@tests/kind/image.sh
+##@ Tests
+
+check: claim-target ## Formatting, clippy and cargo test; needs only Rust and a C toolchain
+	@tests/suites.sh check
+
+lint: toolchain ## All linters, the alert rules' tests and the site's links
+	@tests/suites.sh lint
+
+test: toolchain ## Unit tests, quick integration tests, and as root the journey; says what this machine cannot run
+	@tests/suites.sh test
+
+test-long: toolchain ## The long tests, which CI runs after make test: simulations, integration tests, and as root further scenarios
+	@tests/suites.sh test-long
+
+integration: toolchain ## Only the integration tests of make test and make test-long; FILTER=
+	@tests/suites.sh integration
+
+advisories: ## Checks the dependencies against RustSec's security advisories, which it downloads
+	@PATH="$$(tests/tools.sh deny):$$PATH" cargo deny --locked check advisories
+
+core-soak: toolchain ## What a release needs: lint, test, test-long, a scenario of each subject and the upgrade from the last release
+	@CORE=1 tests/soak.sh run
+
+soak: toolchain ## Every test that has not run on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
+	@tests/soak.sh run
+
+soak-status: claim-target ## The shards of the soak, and their results on this commit; CORE=1 shows the core soak
+	@tests/soak.sh status
+
+##@ A cluster, step by step
 
 bed: packages build ## A control plane on one boot etcd, with the operator installed, just before the pivot
 	@$(BED) up --api-server-etcd $(API_SERVER_ETCD) && $(BED) install
@@ -93,29 +123,10 @@ release: ## Gives it back to kubeadm; ARGS=
 bed-down: ## Removes the bed
 	@[ ! -x target/bed/bin/bed ] || target/bed/bin/bed down
 
-check: claim-target ## Formatting, clippy and cargo test; needs only Rust and a C toolchain
-	@tests/suites.sh check
+kind-image: ## Builds the image localhost/etcd-operator:kind in Docker, and the commands in target/kind/bin
+	@tests/kind/image.sh
 
-lint: toolchain ## All linters, the alert rules' tests and the site's links
-	@tests/suites.sh lint
-
-test: toolchain ## Unit and integration tests, and as root the journey and an adoption; says what this machine cannot run
-	@tests/suites.sh test
-
-integration: toolchain ## Only the integration tests of make test; FILTER=
-	@tests/suites.sh integration
-
-advisories: ## Checks the dependencies against RustSec's security advisories, which it downloads
-	@PATH="$$(tests/tools.sh deny):$$PATH" cargo deny --locked check advisories
-
-core-soak: toolchain ## What a release needs: lint, test, a scenario of each subject and the upgrade from the last release
-	@CORE=1 tests/soak.sh run
-
-soak: toolchain ## Every test that has not run on this commit; SHARD= runs one shard, FILTER=backup the tests whose names match
-	@tests/soak.sh run
-
-soak-status: claim-target ## The shards of the soak, and their results on this commit; CORE=1 shows the core soak
-	@tests/soak.sh status
+##@ Exhaustive tests
 
 model: claim-target ## The whole model check: any two faults for up to 3 members, any one for 4 and 5; FILTER=
 	@$(EXHAUSTIVE) -p etcd-operator-model --test model -E 'test(/^model::/) & test(/$(or $(FILTER),.)/)'
@@ -147,11 +158,26 @@ disasters: toolchain ## Plays seeded sequences of disasters on real etcds, and j
 small-disk: toolchain ## Writes three times the size of a node's small disk under the default backup, then undeletes and restores; MINUTES=30
 	@tests/suites.sh small-disk
 
+mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
+	@tests/mutants.sh $(FILTER)
+
+fuzz: toolchain ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, salvage, backup, segment, schedule, member or relay
+	@tests/packages.sh g++
+	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
+
+fuzz-chains: toolchain ## Compares our X.509 verifier with Go's on generated chains; CHAINS=1000000, TEST_SEED=
+	@CHAINS=$(or $(CHAINS),1000000) TEST_SEED=$(or $(TEST_SEED),$$RANDOM) \
+		cargo test --locked --workspace --test integration chains::no_chain -- --ignored --nocapture
+
+##@ Other platforms
+
 test-arm64: toolchain ## Builds the packages for arm64, and runs that binary's tests of the formats, the relay and doctor under qemu-user
 	@tests/arm64.sh
 
 check-macos: toolchain ## Compiles the kubectl plugin for macOS, without linking it
 	@tests/macos.sh
+
+##@ Benchmarks
 
 bench: export BED_OPERATOR_BIN ?= $(RELEASE_BIN)
 bench: packages build build-release ## Benchmarks of a release build on the bed; BENCH=pivot (default), footprint, relay, adoption, slow_disk, cold_start, manual_baseline, wiped_disks, recovery, rebuild, undelete, fifty_clusters or many_nodes
@@ -177,16 +203,7 @@ bench-relay: build-release ## Latency, throughput, memory and CPU of a release b
 	@tests/packages.sh jq openssl
 	@RELAY_BIN=$(RELEASE_BIN) tests/conformance/run.sh cost
 
-mutants: ## Mutation tests; FILTER=plan, keeper, or parts such as plan/lifecycle
-	@tests/mutants.sh $(FILTER)
-
-fuzz: toolchain ## Fuzzes the parsers; SECONDS=60 for each, FILTER=log, db, salvage, backup, segment, schedule, member or relay
-	@tests/packages.sh g++
-	@tests/fuzz.sh $(or $(SECONDS),60) $(FILTER)
-
-fuzz-chains: toolchain ## Compares our X.509 verifier with Go's on generated chains; CHAINS=1000000, TEST_SEED=
-	@CHAINS=$(or $(CHAINS),1000000) TEST_SEED=$(or $(TEST_SEED),$$RANDOM) \
-		cargo test --locked --workspace --test integration chains::no_chain -- --ignored --nocapture
+##@ Generated files and releases
 
 crds: claim-target ## Generates crds/ from the Rust types
 	@cargo build --locked --workspace --bin etcd-operator

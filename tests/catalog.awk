@@ -19,7 +19,7 @@ BEGIN { OFS = "\t" }
         if (needs == "" && sub(/^needs /, "", part)) {
             needs = part
             gsub(/, | and /, ",", needs)
-        } else if (tier == "test" && part ~ /^(core soak|soak|on request)$/) {
+        } else if (tier == "test" && part ~ /^(long|core soak|soak|on request)$/) {
             tier = part
         } else if (scheduling == "" && part ~ /^(alone|heavy|fills a database|one core|light load|no lane)$/) {
             scheduling = part
@@ -27,6 +27,8 @@ BEGIN { OFS = "\t" }
             fail("#[ignore] has \"" part "\", but takes only one list of needs, one tier and one kind of scheduling")
         }
     }
+    # Many scenarios start an S3 server through a helper. The server takes minutes to build, so those of make test must declare it.
+    if (needs ~ /a test bed/ && tier != "test" && needs !~ /an object store/) needs = needs ",an object store"
     print $1, $2, tier, scheduling, needs
 }
 

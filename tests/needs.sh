@@ -40,7 +40,7 @@ provide() {
             build_package
             ;;
         'a test bed')
-            for name in etcd Kubernetes helm 'an object store'; do provide "$name"; done
+            for name in etcd Kubernetes helm; do provide "$name"; done
             install_tool etcd-of-kubeadm
             ;;
         root | 'a loop device' | Git | Go | curl | ip | iptables | jq | npm | openssl | strace | zstd) ;;

@@ -1,13 +1,14 @@
 #!/usr/bin/env bash
 # Runs a tier of the tests, and fails if one of its suites ran no test. docs/development.md describes the tiers; the soak is in soak.sh.
-# usage: suites.sh check|lint|test|integration|bench|power-cuts|small-disk|arm64
+# usage: suites.sh check|lint|test|test-long|integration|bench|power-cuts|small-disk|arm64
 #   FILTER=REGEX    only the tests whose names match
 #   TEST_SEED=N     seed of the random tests (default: 1, and a new one for power-cuts)
 #   CUTS=N          power-cuts: their number (default: 100)
 #   MINUTES=N       small-disk: how long it writes (default: 30)
 set -euo pipefail
 tier=${1:-}
-[[ $tier =~ ^(check|lint|test|integration|bench|power-cuts|small-disk|arm64)$ ]] || { echo "usage: suites.sh check|lint|test|integration|bench|power-cuts|small-disk|arm64" >&2; exit 2; }
+tiers='check|lint|test|test-long|integration|bench|power-cuts|small-disk|arm64'
+[[ $tier =~ ^($tiers)$ ]] || { echo "usage: suites.sh $tiers" >&2; exit 2; }
 cd "$(dirname "$0")/.."
 # shellcheck source=tests/runner.sh
 . tests/runner.sh
@@ -19,26 +20,41 @@ of_the_binary+='|relay::(local|streams|tls|writes)|doctor::(damage|discovery|ide
 
 cargo_test() { cargo test --locked --workspace --tests --no-fail-fast --quiet -- "$@"; }
 
-# The tests that are not ignored. They run as threads and without the tools, as they do for a contributor.
+# usage: as_threads NAME ARGUMENT...   Runs cargo test without the tools, as a contributor does, and counts the results.
+as_threads() {
+    local started=$SECONDS code=0 passed failed
+    printf '\n== %s\n' "$1"
+    cargo_test "${@:2}" 2>&1 | tee "$scratch/plain" || code=$?
+    read -r passed failed < <(awk '/^test result: / {passed += $4; failed += $6} END {print passed + 0, failed + 0}' "$scratch/plain")
+    # FILTER may select only ignored tests.
+    [ -z "${FILTER:-}" ] || [ $((code + passed)) != 0 ] || return 0
+    count "$1" tests "$passed" "$failed" $((SECONDS - started)) "$code"
+}
+
+# The tests that are not ignored.
 plain_tests() {
-    local started=$SECONDS code=0 passed failed names=()
+    local names=()
     if [ -n "${FILTER:-}" ]; then
         mapfile -t names < <(cargo_test --list | sed -n 's/: test$//p' | grep -P -- "$FILTER")
         [ "${#names[@]}" != 0 ] || return 0
     fi
-    printf '\n== cargo test\n'
-    cargo_test --exact "${names[@]}" 2>&1 | tee "$scratch/plain" || code=$?
-    read -r passed failed < <(awk '/^test result: / {passed += $4; failed += $6} END {print passed + 0, failed + 0}' "$scratch/plain")
-    # FILTER may select only ignored tests.
-    [ -z "${FILTER:-}" ] || [ $((code + passed)) != 0 ] || return 0
-    count 'cargo test' tests "$passed" "$failed" $((SECONDS - started)) "$code"
+    as_threads 'cargo test' --exact "${names[@]}"
+}
+
+# usage: start_simulations NAME SELECTION   Starts ignored tests that need nothing in the background. As threads, they share what they compute once.
+start_simulations() {
+    local names
+    mapfile -t names < <(cut -f 2 "$2")
+    start_in_background as_threads "$1" --ignored --exact "${names[@]}"
 }
 
 # usage: checks NAME...
 checks() { [ -n "${FILTER:-}" ] || for name; do check "$name"; done; }
 
-# Every run of make test needs these, so they are installed beside cargo, which cannot keep all cores busy from start to end.
-install_common_tools() { for name in nextest etcd kubernetes s3 helm; do tests/tools.sh "$name" > /dev/null; done; }
+install_tools() { for name; do tests/tools.sh "$name" > /dev/null; done; }
+
+# usage: install_beside_build TOOL...   For the tools that every whole run needs. Cargo cannot keep all cores busy from start to end.
+install_beside_build() { [ -n "${FILTER:-}" ] || start_in_background install_tools "$@"; }
 
 # usage: choose CONDITION   Builds the tests, and selects those that meet the condition and that this machine can run.
 choose() {
@@ -71,7 +87,7 @@ case $tier in
         ;;
     test)
         require_no_bed
-        [ -n "${FILTER:-}" ] || start_in_background install_common_tools
+        install_beside_build nextest etcd kubernetes helm
         choose 'tier == "test"'
         assign_shards > /dev/null
         # The plain tests compute while the integration tests wait.
@@ -80,8 +96,17 @@ case $tier in
         finish_background
         run_part 1 in_lanes scenarios
         ;;
+    test-long)
+        require_no_bed
+        install_beside_build nextest etcd kubernetes helm s3
+        choose 'tier == "long"'
+        run_part 'needs == ""' start_simulations simulations
+        run_part 'needs !~ /a test bed/' on_loopback integration
+        [ -z "$background" ] || finish_background
+        run_part 1 in_lanes scenarios
+        ;;
     integration)
-        choose 'tier == "test" && needs !~ /a test bed/'
+        choose 'tier ~ /^(test|long)$/ && needs != "" && needs !~ /a test bed/'
         run_part 1 on_loopback integration
         ;;
     arm64)

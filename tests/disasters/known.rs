@@ -100,7 +100,7 @@ pub fn cases() -> Vec<Case> {
     ];
     let case = |(name, sequence): (&str, Sequence)| Case {
         name: name.into(),
-        rerun: "make test FILTER=known_disasters".into(),
+        rerun: "make test-long FILTER=known_disasters".into(),
         sequence,
     };
     sequences.map(case).into()

@@ -9,7 +9,7 @@ const SETUP: &str = r#"
     cp "$SOURCE"/tests/*.{sh,awk} tests/
     cp "$SOURCE/Cargo.toml" .
     for name in awk bash cat chmod cut dirname grep ls mkdir mktemp mv nproc rm sed sort stat tail \
-        timeout touch tr uname wc; do
+        tee timeout touch tr uname wc; do
         ln -s "$(command -v "$name")" bin/
     done
     export PATH=$PWD/bin CARGO_TARGET_DIR=$PWD/cache BED=unused TMPDIR=$PWD HOME=$PWD
@@ -165,6 +165,7 @@ fn select_and_summarize(declarations: &str) -> String {
 
 const DECLARATIONS: &str = "binary quick needs etcd; heavy
 binary slow needs etcd; soak
+binary lengthy needs etcd; long
 binary mounts needs etcd, jq and root
 binary parses needs jq";
 
@@ -175,14 +176,62 @@ fn the_last_lines_say_what_was_skipped_and_why() {
         &output,
         &["runs: quick.", "1 that need root: this user is not root", "1 that need jq: missing"],
     );
-    assert!(output.ends_with("1 passed, 0 failed, 3 skipped\n"), "{output}");
+    assert!(output.ends_with("1 passed, 0 failed, 4 skipped\n"), "{output}");
 }
 
 #[test]
 fn in_ci_a_test_that_the_machine_cannot_run_fails() {
     let script = format!("export CI=true\n{}", select_and_summarize(DECLARATIONS));
     let output = run(&script).unwrap_err();
-    assert!(output.ends_with("1 passed, 2 failed, 1 skipped\n"), "{output}");
+    assert!(output.ends_with("1 passed, 2 failed, 2 skipped\n"), "{output}");
+}
+
+/// Runs `suites.sh` for these tiers, with stand-ins that only name what they would install or run.
+fn tests_and_tools_of(tiers: &str) -> String {
+    let script = r#"stand_in tests/tools.sh 'echo "installs $1" >> "$HOME/log"'
+        cat >> tests/runner.sh <<'END'
+            build() { :; }
+            assign_shards() { :; }
+            obstacle_to() { :; }
+            write_catalog() { awk -f tests/catalog.awk declarations > "$scratch/catalog"; }
+            cargo() { echo "cargo test ${*:8}" >> log; echo 'test result: ok. 1 passed; 0 failed'; }
+            suite() { cut -f 2 "$2" | sed 's/^/runs /' >> log; count "$1" tests 1 0 0; }
+            in_lanes() { on_loopback "$@"; }
+END
+        printf 'binary %s\n' unit 'simulated long' 'quick needs etcd' 'slow needs etcd 3.5; long' \
+            'journey needs a test bed' 'adoption needs a test bed; long' 'nightly soak' > declarations"#;
+    run(&format!(
+        "{script}\nfor tier in {tiers}; do tests/suites.sh $tier > /dev/null; done\ncat log"
+    ))
+    .unwrap()
+}
+
+#[test]
+fn make_test_runs_no_long_test_and_installs_none_of_their_tools() {
+    let log = tests_and_tools_of("test");
+    assert_has(&log, &["cargo test --exact\n", "runs quick", "runs journey"]);
+    for of_long_tests in ["simulated", "slow", "adoption", "s3", "etcd-3.5"] {
+        assert!(!log.contains(of_long_tests), "{log}");
+    }
+}
+
+#[test]
+fn ci_runs_each_quick_and_each_long_test_once() {
+    let ci = include_str!("../../.ci/run");
+    let tiers = ci.lines().last().unwrap().strip_prefix("exec make --keep-going lint ").unwrap();
+    let log = tests_and_tools_of(tiers);
+    let mut runs = Vec::from_iter(log.lines().filter(|line| !line.starts_with("installs")));
+    runs.sort_unstable();
+    let expected = [
+        "cargo test --exact",
+        "cargo test --ignored --exact simulated",
+        "runs adoption",
+        "runs journey",
+        "runs quick",
+        "runs slow",
+    ];
+    assert_eq!(runs, expected);
+    assert_has(&log, &["installs s3", "installs etcd-3.5"]);
 }
 
 #[test]
