@@ -35,7 +35,7 @@ use sequence::Sequence;
 const SOAK_SEEDS: usize = 300;
 
 #[test]
-#[ignore = "needs etcd and an object store; alone"]
+#[ignore = "needs etcd and an object store; long; alone"]
 fn known_disasters_and_a_few_seeds_return_no_wrong_data() {
     let mut cases = known::cases();
     cases.extend(drawn_cases(4));

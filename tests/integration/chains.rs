@@ -25,7 +25,7 @@ fn accepts(host: &str, chain: &[&str]) -> bool {
 }
 
 #[test]
-#[ignore = "needs Go"]
+#[ignore = "needs Go; long"]
 fn no_chain_is_accepted_that_go_refuses() {
     let [seed, count] = [("TEST_SEED", "1"), ("CHAINS", "20000")]
         .map(|(name, default)| std::env::var(name).unwrap_or(default.into()));

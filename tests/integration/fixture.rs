@@ -12,7 +12,7 @@ fn term(member: &Member) -> u64 {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn frozen_members_cause_no_election() {
     // Raft waits for up to twice its timeout.
     let stall = Duration::from_millis(Timeouts::Real.election_ms().into()) * 3;

@@ -150,6 +150,7 @@ fn requests(counts: Counts) -> u64 {
 /// Two recorders that each wrote every 5 s and listed three times a minute made 46,000 writes and
 /// lists a day, which are what a provider charges most for.
 #[test]
+#[ignore = "long"]
 fn an_idle_cluster_costs_few_requests_and_a_failover_leaves_no_gap() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
@@ -166,6 +167,7 @@ fn an_idle_cluster_costs_few_requests_and_a_failover_leaves_no_gap() {
 }
 
 #[test]
+#[ignore = "long"]
 fn each_change_is_uploaded_once_also_with_encryption() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Busy, Identities::generate(), random).await;
@@ -194,6 +196,7 @@ fn a_slow_bucket_delays_the_changes_and_leaves_no_gap() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
@@ -232,6 +235,7 @@ fn a_bucket_that_refuses_deletions_is_reported_and_costs_no_more() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_writes_and_deletions_the_standby_still_lists_only_the_newest_segments() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
@@ -274,6 +278,7 @@ fn a_damaged_segment_is_not_downloaded_again_and_again() {
 }
 
 #[test]
+#[ignore = "long"]
 fn earlier_lineages_and_abandoned_histories_stay_for_a_window_and_then_expire() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Idle, Identities::default(), random).await;
@@ -307,6 +312,7 @@ fn earlier_lineages_and_abandoned_histories_stay_for_a_window_and_then_expire() 
 }
 
 #[test]
+#[ignore = "long"]
 fn a_restored_copy_of_a_cluster_does_not_expire_its_original_even_when_that_stops() {
     simulate(async |random| {
         let mut bucket = Bucket::start(Load::Silent, Identities::default(), random).await;
@@ -375,6 +381,7 @@ fn run(load: Load, days: i64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_days_with_failovers_restores_clock_steps_and_outages() {
     run(Load::Bursty, 2);
 }

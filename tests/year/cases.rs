@@ -11,6 +11,7 @@ use crate::owner::Owner;
 use crate::simulate;
 
 #[test]
+#[ignore = "long"]
 fn a_clock_that_was_ahead_at_the_start_gives_no_wrong_data_and_no_loop() {
     simulate(async |_| {
         let etcd = Etcd::new(Load::Busy);
@@ -56,6 +57,7 @@ fn a_clock_that_is_set_back_during_a_restore_causes_a_question_and_no_wrong_data
 }
 
 #[test]
+#[ignore = "long"]
 fn the_state_before_a_loss_of_data_outlasts_the_window_and_a_lack_of_room() {
     for (load, cap) in [(Load::Idle, Cap::Tenth), (Load::Busy, Cap::Bytes(2_000_000))] {
         simulate(async |_| {
@@ -81,6 +83,7 @@ fn the_state_before_a_loss_of_data_outlasts_the_window_and_a_lack_of_room() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_step_of_a_year_prunes_nothing() {
     simulate(async |_| {
         let etcd = Etcd::new(Load::Idle);
@@ -96,6 +99,7 @@ fn a_step_of_a_year_prunes_nothing() {
 }
 
 #[test]
+#[ignore = "long"]
 fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
     // A cap that is too small, and a disk that is too full.
     for (cap, percent, remedy) in [(300_000, 50, "sizeLimit to 1Mi"), (2_000_000, 80, "free 1 MiB")]
@@ -183,6 +187,7 @@ fn a_young_copy_keeps_its_changes_when_the_disk_is_full_for_a_moment() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_changes_before_a_restore_outlast_damage_to_their_manifest() {
     simulate(async |_| {
         let etcd = Etcd::new(Load::Idle);

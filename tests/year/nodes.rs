@@ -343,11 +343,13 @@ fn run(load: Load, total: u64, days: i64) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_busy_cluster_on_a_small_disk_for_two_days() {
     run(Load::Busy, SMALL, 2);
 }
 
 #[test]
+#[ignore = "long"]
 fn a_bursty_cluster_on_a_large_disk_for_two_days() {
     run(Load::Bursty, LARGE, 2);
 }

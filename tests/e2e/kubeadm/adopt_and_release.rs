@@ -43,7 +43,7 @@ fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
 }
 
 #[test]
-#[ignore = "needs a test bed"]
+#[ignore = "needs a test bed; long"]
 fn one_node_is_checked_adopted_and_released() {
     let fixture = Fixture::kubeadm(1);
     let node = &fixture.bed.options().all()[0];

@@ -107,7 +107,7 @@ async fn backups_are_verified_and_retained_and_each_run_is_tried_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd, Kubernetes and root"]
+#[ignore = "needs etcd, Kubernetes and root; long"]
 async fn a_lower_retention_frees_space_for_the_next_backup() {
     let bed = Bed::up().await;
     let boot = bed.boot();
@@ -132,7 +132,7 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn a_copy_has_the_limits_of_its_request_and_outlives_its_recorder_until_it_expires() {
     let bed = Bed::up().await;
     let _agent = bed.agent();

@@ -160,7 +160,7 @@ async fn set_and_check_tombstone(bed: &Bed) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
     let bed = Bed::up().await;
     let _agent = bed.agent();
@@ -178,7 +178,7 @@ async fn boot_etcd_is_left_to_the_kubelet_if_it_is_not_removed_in_time() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn a_restarted_agent_resumes_the_drain_without_the_api() {
     let bed = Bed::up().await;
     let agent = bed.agent();
@@ -206,7 +206,7 @@ async fn a_restarted_agent_resumes_the_drain_without_the_api() {
 /// bootkube deletes the manifest once boot etcd has left the member list, and may be faster than
 /// the agent.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn boot_etcd_is_fenced_although_its_installer_has_deleted_its_manifest() {
     let bed = Bed::up().await;
     let _agent = bed.agent();

@@ -93,7 +93,7 @@ fn seat() -> Seat {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn a_seat_is_prepared_and_reported_without_further_writes() {
     let bed = Bed::up().await;
     let _agent = bed.agent();
@@ -220,7 +220,7 @@ async fn ignores_other_nodes_and_rejects_invalid_specs(bed: &Bed) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn the_node_is_not_changed_without_the_api_and_is_repaired_with_it() {
     let mut bed = Bed::up().await;
     let _agent = bed.agent();
@@ -246,7 +246,7 @@ async fn the_node_is_not_changed_without_the_api_and_is_repaired_with_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 async fn the_nonce_is_echoed_while_the_crd_lacks_status_fields() {
     const FIELDS: &str = "/spec/versions/0/schema/openAPIV3Schema/properties/status/properties";
     let bed = Bed::up().await;

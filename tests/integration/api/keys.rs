@@ -43,7 +43,7 @@ fn object(kind: &str, name: &str, spec: Value) -> Value {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and age"]
+#[ignore = "needs etcd, Kubernetes and age; long"]
 fn saving_the_keys_needs_a_recipient_and_a_control_plane() {
     let api = api_with_crds();
     let key = KeyPair::generate().public;
@@ -78,7 +78,7 @@ fn saving_the_keys_needs_a_recipient_and_a_control_plane() {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and age"]
+#[ignore = "needs etcd, Kubernetes and age; long"]
 fn the_keys_are_never_requested_for_a_recipient_that_the_cluster_may_hold() {
     let api = api_with_crds();
     let inside = KeyPair::generate();

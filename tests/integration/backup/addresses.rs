@@ -134,7 +134,7 @@ fn path(path: &Path) -> &str {
 }
 
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn a_backup_goes_to_a_bucket_and_each_command_reads_it_there() {
     let s3 = S3::up();
     let cluster = Cluster::start(1, &[]);
@@ -173,7 +173,7 @@ fn a_backup_goes_to_a_bucket_and_each_command_reads_it_there() {
 }
 
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn etcdctls_snapshot_is_read_from_a_bucket_and_from_a_web_server() {
     let s3 = S3::up();
     let cluster = Cluster::start(1, &[]);
@@ -211,7 +211,7 @@ fn etcdctls_snapshot_is_read_from_a_bucket_and_from_a_web_server() {
 }
 
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn a_recorder_writes_to_a_bucket_and_a_moment_is_read_there() {
     let s3 = S3::up();
     let cluster = Cluster::start(1, &[]);
@@ -239,7 +239,7 @@ fn a_recorder_writes_to_a_bucket_and_a_moment_is_read_there() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "needs an object store; long"]
 fn a_failed_request_is_not_taken_for_a_missing_or_damaged_backup() {
     let s3 = S3::up();
     let listing = "<ListBucketResult><Contents><Key>20270103T030000Z-a.json</Key><Size>9</Size>\
@@ -252,7 +252,7 @@ fn a_failed_request_is_not_taken_for_a_missing_or_damaged_backup() {
 }
 
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn a_store_without_tls_takes_only_encrypted_backups() {
     let s3 = S3::without_tls();
     let cluster = Cluster::start(1, &[]);
@@ -278,7 +278,7 @@ fn a_store_without_tls_takes_only_encrypted_backups() {
 }
 
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "needs an object store; long"]
 fn a_newline_after_a_credential_is_ignored_and_a_wrong_region_is_named() {
     let s3 = S3::without_tls();
     let (endpoint, _) = s3.observe();

@@ -42,21 +42,21 @@ macro_rules! with_each_store {
 }
 
 with_each_store!(
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     backups_are_taken_listed_verified_and_pruned,
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     store_failures_are_classified,
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     a_history_is_recorded_across_an_outage_of_the_store,
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     a_store_crash_leaves_no_backup_and_the_next_run_succeeds,
     #[ignore = "needs an object store; soak"]
     a_slow_link_applies_backpressure_to_the_stream,
     #[ignore = "needs an object store; soak"]
     more_than_a_thousand_objects_are_listed,
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     a_signed_url_grants_temporary_access_to_one_backup,
-    #[ignore = "needs an object store"]
+    #[ignore = "needs an object store; long"]
     a_prefix_may_have_any_printable_character,
 );
 
@@ -199,7 +199,7 @@ async fn a_prefix_may_have_any_printable_character(protocol: Protocol) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an object store"]
+#[ignore = "needs an object store; long"]
 async fn a_self_signed_store_is_trusted_for_its_own_name_while_its_certificate_is_valid() {
     let (mut server, bucket) = start_store(Protocol::S3).await;
     let key = rcgen::KeyPair::from_pem(&std::fs::read_to_string(server.path("tls.key")).unwrap())
@@ -538,7 +538,7 @@ async fn google_signs_for_its_own_host(bucket: &Bucket) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs an object store and root"]
+#[ignore = "needs an object store and root; long"]
 async fn a_backup_to_a_full_store_fails_until_space_is_added() {
     let (server, bucket) = start_store(Protocol::S3).await;
     let disk = SmallDisk::mount(server.path("data").join(BUCKET), 30).unwrap();

@@ -77,7 +77,7 @@ fn restart_with_data_in(member: &mut Member, dir: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_stray_etcd_is_named_and_an_unused_unit_is_no_finding() {
     let mut cluster = Cluster::start(1, &[]);
     let member = &mut cluster.members[0];
@@ -136,7 +136,7 @@ fn a_file_system_that_takes_no_writes_is_named() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_mount_that_is_read_only_for_the_command_alone_is_no_finding() {
     let mut cluster = Cluster::start(1, &[]);
     let member = &mut cluster.members[0];
@@ -178,7 +178,7 @@ fn an_expired_kubelet_is_named_but_hides_no_error_of_etcd_while_it_runs() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn an_api_server_without_a_process_is_named_with_its_last_error() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
@@ -203,7 +203,7 @@ fn an_api_server_without_a_process_is_named_with_its_last_error() {
 }
 
 #[test]
-#[ignore = "needs etcd, ip and root"]
+#[ignore = "needs etcd, ip and root; long"]
 fn a_lost_address_and_the_kubelets_old_server_are_named() {
     // No packet leaves this network.
     let network = Network::new();
@@ -222,7 +222,7 @@ fn a_lost_address_and_the_kubelets_old_server_are_named() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn the_kubelets_name_is_compared_with_its_certificate() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];

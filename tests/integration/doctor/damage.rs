@@ -49,7 +49,7 @@ fn follow(member: &mut Member, report: &Report, salvage_exit_code: u8) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_etcd_that_serves_a_few_of_its_keys_is_stopped_and_salvaged() {
     let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
@@ -68,7 +68,7 @@ fn an_etcd_that_serves_a_few_of_its_keys_is_stopped_and_salvaged() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_log_that_is_behind_the_database_is_damage() {
     let mut cluster = Cluster::start(1, &[WITH_SYNCS]);
     let member = &mut cluster.members[0];
@@ -152,7 +152,7 @@ fn a_database_that_was_deleted_under_a_running_etcd_is_saved_as_advised() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_client_that_uses_up_the_connections_is_named() {
     let mut cluster = Cluster::new(1, "http", &[WITH_SYNCS]);
     cluster.members[0].prefix = ["prlimit", "--nofile=200:200"].map(String::from).into();

@@ -6,7 +6,7 @@ use super::harness::{Cluster, JSON_LOG, Machine as _, WITH_SYNCS, doctor, operat
 use crate::keeper::common::{Bed, other_etcd};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_changed() {
     let mut cluster = Cluster::new(3, "https", &[WITH_SYNCS]);
     let split = |flag: &String| {
@@ -79,7 +79,7 @@ fn a_user_of_etcds_own_authentication_can_diagnose() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_certificate_for_servers_only_and_automatic_tls_are_no_findings() {
     let mut cluster = Cluster::new(1, "https", &[]);
     let pki = cluster.members[0].root.join("pki");

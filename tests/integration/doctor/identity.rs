@@ -14,7 +14,7 @@ fn with_default_ids(member: &mut Member) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn of_two_etcds_with_equal_ids_only_the_named_one_is_read_and_changed() {
     let [mut here, mut there] = [(); 2].map(|()| Cluster::new(1, "http", &[QUOTA]));
     there.members[0].flags.push(format!("--advertise-client-urls={}", here.members[0].url));
@@ -38,7 +38,7 @@ fn of_two_etcds_with_equal_ids_only_the_named_one_is_read_and_changed() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn members_that_were_started_alone_are_a_split_until_they_have_joined() {
     let mut cluster = Cluster::new(2, "http", &[]);
     let configured = Vec::from_iter(cluster.members.iter().map(|it| it.flags.clone()));
@@ -62,7 +62,7 @@ fn members_that_were_started_alone_are_a_split_until_they_have_joined() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_member_with_other_data_is_named_and_replaced() {
     let mut cluster = Cluster::start(3, &[]);
     let [first, _, odd] = &mut cluster.members[..] else { unreachable!() };
@@ -103,7 +103,7 @@ fn a_member_with_other_data_is_named_and_replaced() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_member_that_has_lost_its_data_is_replaced_while_the_others_serve() {
     let mut cluster = Cluster::start(3, &[]);
     let [first, _, lost] = &mut cluster.members[..] else { unreachable!() };

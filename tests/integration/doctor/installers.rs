@@ -32,7 +32,7 @@ fn run_as_nobody(member: &mut Member) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_etcd_inside_another_program_is_found_and_its_old_peer_url_passes_nowhere() {
     let mut cluster = Cluster::new(1, "http", &[]);
     let member = &mut cluster.members[0];
@@ -107,7 +107,7 @@ fn a_stopped_container_is_named_with_the_error_in_its_log() {
 }
 
 #[test]
-#[ignore = "needs etcd, ip and root"]
+#[ignore = "needs etcd, ip and root; long"]
 fn a_configuration_file_is_valid_exactly_if_etcd_starts_with_it() {
     // Without the file's settings `doctor` tries etcd's default port, which is free in this network.
     let network = Network::new();

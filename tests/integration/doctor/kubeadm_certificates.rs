@@ -83,7 +83,7 @@ fn read(root: &Path) -> Vec<CertificateFile> {
 }
 
 #[test]
-#[ignore = "needs kubeadm and root"]
+#[ignore = "needs kubeadm and root; long"]
 fn every_certificate_that_kubeadm_lists_is_read_with_its_own_date() {
     for certificates_dir in ["/etc/kubernetes/pki", "/srv/ssl"] {
         let root = tempfile::tempdir().unwrap();
@@ -119,7 +119,7 @@ fn a_missing_kubeconfig_is_left_out_and_a_broken_one_is_not_quoted() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, openssl and root"]
+#[ignore = "needs etcd, kubeadm, openssl and root; long"]
 fn doctor_finds_any_expiring_certificate_and_its_advice_renews_them_all() {
     let mut cluster = Cluster::new(1, "http", &[]);
     cluster.start_all();

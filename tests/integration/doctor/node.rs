@@ -32,7 +32,7 @@ pub(super) fn crash(member: &mut Member) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_etcd_that_does_not_start_is_explained_from_its_files_and_its_log() {
     let mut cluster = Cluster::new(1, "https", &[]);
     cluster.start_all();
@@ -98,7 +98,7 @@ fn a_failed_first_start_is_no_damage_but_a_lost_wal_is() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
     let mut cluster = Cluster::start(3, &[]);
     let id = format!("{:x}", cluster.members[2].id());
@@ -125,7 +125,7 @@ fn a_stopped_service_is_found_by_its_unit_and_its_peers_by_its_database() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
     let mut cluster = Cluster::new(1, "https", &[]);
     let data = cluster.members[0].root.join("data");
@@ -161,7 +161,7 @@ fn expiring_certificates_a_copy_of_a_manifest_and_a_full_disk_are_found() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_renewed_ca_is_a_finding_until_etcd_has_loaded_it() {
     let mut cluster = Cluster::new(1, "https", &[]);
     cluster.start_all();
@@ -195,7 +195,7 @@ fn the_etcd_of_an_application_is_not_taken_for_that_of_the_api_server() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_flag_that_keeps_the_api_server_from_etcd_is_named() {
     let mut cluster = Cluster::new(1, "https", &[]);
     cluster.start_all();

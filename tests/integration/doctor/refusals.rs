@@ -26,7 +26,7 @@ fn nothing_is_compacted_if_the_snapshot_cannot_be_saved() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_user_who_may_not_read_everything_repairs_nothing() {
     let cluster = full_cluster();
     let member = &cluster.members[0];

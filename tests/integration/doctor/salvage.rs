@@ -33,7 +33,7 @@ fn stop_like_release_0_4(node: &mut KubeadmNode) {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_full_disk_stops_nothing_and_a_users_directory_stays() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     let notes = node.etcd().write("data/salvage/snapshot.db", "the user's");
@@ -58,7 +58,7 @@ fn a_full_disk_stops_nothing_and_a_users_directory_stays() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn pods_that_would_not_stop_or_not_start_again_are_left_running() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     node.kubelet = None;
@@ -78,7 +78,7 @@ fn pods_that_would_not_stop_or_not_start_again_are_left_running() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn data_that_cannot_be_renamed_is_left_serving() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     let data = node.path("data").display().to_string();
@@ -92,7 +92,7 @@ fn data_that_cannot_be_renamed_is_left_serving() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_partial_result_needs_consent_while_etcd_serves_and_later_writes_are_kept() {
     let mut node = KubeadmNode::damaged(Lost::ForGood);
     node.assert_refuses("--accept-partial");
@@ -113,7 +113,7 @@ fn a_partial_result_needs_consent_while_etcd_serves_and_later_writes_are_kept() 
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn what_served_serves_again_after_a_failure_also_across_an_interruption() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     let served = node.etcd().keys();
@@ -139,7 +139,7 @@ fn what_served_serves_again_after_a_failure_also_across_an_interruption() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn an_etcd_that_did_not_serve_stays_stopped_and_is_salvaged_without_the_kubelet() {
     let mut node = KubeadmNode::damaged(Lost::ForGood);
     node.kubelet = None;
@@ -155,7 +155,7 @@ fn an_etcd_that_did_not_serve_stays_stopped_and_is_salvaged_without_the_kubelet(
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_repair_that_release_0_4_left_before_its_salvage_is_finished() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     stop_like_release_0_4(&mut node);
@@ -165,7 +165,7 @@ fn a_repair_that_release_0_4_left_before_its_salvage_is_finished() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_repair_that_release_0_4_left_between_its_renames_is_finished() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     stop_like_release_0_4(&mut node);
@@ -181,7 +181,7 @@ fn a_repair_that_release_0_4_left_between_its_renames_is_finished() {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_manifest_that_was_written_anew_does_not_overwrite_the_stopped_one() {
     let mut node = KubeadmNode::damaged(Lost::StillInLog);
     node.etcd().write(&format!("{STOPPED}/kube-scheduler.yaml"), "the original");

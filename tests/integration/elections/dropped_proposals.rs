@@ -10,7 +10,7 @@ use super::{FIX, QUOTA, fill_database, hand_over, metric, request_transfer};
 use crate::doctor::harness::{Machine as _, Report};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_compaction_is_repeated() {
     let mut cluster = Cluster::start(3, &[QUOTA]);
     fill_database(cluster.leader());
@@ -24,7 +24,7 @@ fn a_compaction_is_repeated() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_removal_of_a_member_is_not_repeated() {
     let mut cluster = Cluster::start(3, &[]);
     let report = fix_with_election_in("MemberRemove", &mut cluster, &["--dead=m2"]);

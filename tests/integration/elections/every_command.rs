@@ -14,13 +14,13 @@ use crate::keeper::common::Bed;
 use crate::recover::harness::{GONE, recover};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn all_work_while_the_leader_keeps_moving() {
     run_all(Leader::KeepsMoving);
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn all_work_while_a_member_lags() {
     run_all(Leader::Stays);
 }

@@ -12,7 +12,7 @@ mod manifests;
 use installation::Installation;
 
 #[test]
-#[ignore = "needs etcd, Kubernetes, helm, an object store and openssl"]
+#[ignore = "needs etcd, Kubernetes, helm, an object store and openssl; long"]
 fn the_controller_alone_backs_up_the_etcds_that_its_installation_allows() {
     let installation = Installation::up();
     let cases: [fn(&Installation); 8] = [

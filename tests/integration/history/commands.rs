@@ -102,7 +102,7 @@ pub fn record(member: &Member, dir: &str, flags: &[&str]) -> (Recorder, impl Fn(
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_second_cluster_and_a_forgotten_recipient_get_warnings() {
     let ([one, other], history) = ([(); 2].map(|()| Cluster::start(1, &[])), History::new());
     let (dir, key) = (text(history.path()), Identities::generate().recipients().concat());
@@ -192,7 +192,7 @@ fn the_continuous_backups_of_format_3_are_restored() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_interrupted_recorder_stores_the_last_changes() {
     let cluster = Cluster::start(1, &[]);
     let history = History::new();
@@ -206,7 +206,7 @@ fn an_interrupted_recorder_stores_the_last_changes() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_interrupted_recorder_warns_if_it_cannot_store_the_last_changes() {
     let cluster = Cluster::start(1, &[]);
     let history = History::new();

@@ -12,7 +12,7 @@ use crate::doctor::harness::Cluster;
 use crate::keeper::common::{etcd_bin, wait_for};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_first_time_after_a_snapshot_is_restored_although_the_earlier_snapshot_is_damaged() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];
@@ -67,7 +67,7 @@ fn a_snapshot_is_not_returned_for_a_time_whose_segments_are_damaged() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_past_and_a_restore_from_a_bucket_go_around_a_damaged_file() {
     let cluster = Cluster::start(1, &[]);
     let member = &cluster.members[0];

@@ -87,7 +87,7 @@ fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
 }
 
 #[test]
-#[ignore = "needs etcd and age"]
+#[ignore = "needs etcd and age; long"]
 fn a_recorder_without_a_private_key_merges_resumes_and_changes_its_keys() {
     static MINUTES: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {

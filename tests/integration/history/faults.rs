@@ -43,7 +43,7 @@ pub fn outlast_an_outage(bucket: Bucket, mut set_away: impl FnMut(bool)) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_disk() {
     let (mut cluster, history, mut writes) =
         (Cluster::start(3, &[]), History::new(), Writes::new());
@@ -78,7 +78,7 @@ fn no_revision_is_lost_to_a_restart_a_second_recorder_a_dead_member_or_a_full_di
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), History::new(), Writes::new());
     let member = &cluster.members[0];
@@ -194,7 +194,7 @@ fn old_segments_are_merged_and_the_window_moves_on() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn nothing_is_pruned_while_a_manifest_cannot_be_read() {
     static HOURS: AtomicU64 = AtomicU64::new(0);
     fn clock() -> Timestamp {

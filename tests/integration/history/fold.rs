@@ -66,7 +66,7 @@ fn etcd_3_5_serves_each_moment() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn etcd_3_6_serves_each_moment() {
     random_histories_are_folded(etcd_bin("etcd"));
 }

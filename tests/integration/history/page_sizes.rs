@@ -29,7 +29,7 @@ fn empty_database(page_size: u32) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn pages_of_16_and_64_kib_are_checked_analyzed_recorded_and_salvaged() {
     for page_size in [16 << 10, 64 << 10] {
         let (mut cluster, history, mut writes) =

@@ -116,7 +116,7 @@ fn etcd_3_7_serves_the_time_before_a_deletion() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn more_deletions_than_a_pods_log_can_hold_are_refused() {
     let (cluster, history) = (Cluster::start(1, &["--max-txn-ops=16000"]), History::new());
     let member = &cluster.members[0];
@@ -134,7 +134,7 @@ fn more_deletions_than_a_pods_log_can_hold_are_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_deletion_is_read_from_the_newest_snapshot_that_can_answer() {
     let (cluster, history, mut writes) = (Cluster::start(1, &[]), encrypted(), Writes::new());
     let member = &cluster.members[0];
@@ -182,7 +182,7 @@ fn a_deletion_is_read_from_the_newest_snapshot_that_can_answer() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn only_the_deleted_object_is_in_the_database_also_from_before_a_gap() {
     let (cluster, history) = (Cluster::start(1, &[]), History::new());
     let member = &cluster.members[0];
@@ -215,7 +215,7 @@ fn only_the_deleted_object_is_in_the_database_also_from_before_a_gap() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_history_that_a_restore_has_abandoned_is_read_only_on_request_and_the_answer_says_so() {
     let history = History::new();
     let cluster = Cluster::start(1, &[]);
@@ -250,7 +250,7 @@ fn a_history_that_a_restore_has_abandoned_is_read_only_on_request_and_the_answer
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
     let (cluster, history) = (Cluster::start(1, &[]), encrypted());
     let recording = history.record(&cluster);
@@ -272,7 +272,7 @@ fn segments_are_not_copied_and_may_be_pruned_while_they_are_read() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_chain_equals_the_next_snapshot_and_not_that_of_another_history() {
     let history = History::new();
     let dir = temp_dir();

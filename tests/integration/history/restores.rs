@@ -133,7 +133,7 @@ impl Scene {
 
 /// `FIXTURE=DIR` also copies the two stores there.
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_recorder_that_was_away_during_a_restore_begins_a_second_history() {
     for (storage, name) in [(Storage::Encrypted, "encrypted"), (Storage::Plain, "continuous")] {
         let (mut scene, old) = Scene::restored(storage);
@@ -158,7 +158,7 @@ fn a_recorder_that_was_away_during_a_restore_begins_a_second_history() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn list_names_a_time_for_revisions_that_a_damaged_later_history_has_too() {
     let (mut scene, old) = Scene::restored(Storage::Plain);
     scene.put("new", 2, "value");
@@ -174,7 +174,7 @@ fn list_names_a_time_for_revisions_that_a_damaged_later_history_has_too() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_running_recorder_follows_restores_with_and_without_a_bump() {
     let mut scene = Scene::start(Storage::Plain);
     let old = scene.put("old", 20, "value");
@@ -191,7 +191,7 @@ fn a_running_recorder_follows_restores_with_and_without_a_bump() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_same_deletion_at_the_same_revision_does_not_join_two_histories() {
     for compacted in ["7", "10"] {
         let mut scene = Scene::start(Storage::Plain);
@@ -226,7 +226,7 @@ fn a_recording_without_any_change_is_continued_only_by_its_own_history() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn readers_notice_the_other_values_that_an_encrypted_recorder_cannot_compare() {
     let (mut scene, old) = Scene::restored(Storage::Encrypted);
     scene.put("old", 20, "another value");
@@ -241,7 +241,7 @@ fn readers_notice_the_other_values_that_an_encrypted_recorder_cannot_compare() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_single_snapshot_after_a_restore_is_newer_than_the_recording() {
     let (scene, old) = Scene::restored(Storage::Plain);
     let new = scene.put("new", 3, "value");
@@ -267,7 +267,7 @@ fn a_snapshot_that_the_recorder_has_not_finished_is_no_loss() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_loss_of_the_only_snapshot_since_a_restore_is_never_passed_over() {
     // With another token the cluster gets another ID, as in a restore by the operator.
     for flags in [&["--initial-cluster-token=other"][..], &[]] {
@@ -309,7 +309,7 @@ fn the_loss_of_the_only_snapshot_since_a_restore_is_never_passed_over() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_snapshot_that_is_ahead_of_the_segments_is_not_joined_with_another_history() {
     let mut scene = Scene::start(Storage::Encrypted);
     scene.stop_recorder();

@@ -104,7 +104,7 @@ fn manifest(cluster: &str, pod: &Pod) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn an_accepted_pod_is_valid_and_its_strings_stay_strings() {
     let seed = std::env::var("TEST_SEED").map_or(1, |seed| seed.parse().unwrap());
     let mut runner =

@@ -8,7 +8,7 @@ use super::harness::{Cluster, IMAGE};
 const NAMESPACE: &str = "kube-system";
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_timeout_and_the_status_name_what_keeps_the_operator_down() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();

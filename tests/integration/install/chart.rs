@@ -292,7 +292,7 @@ fn helm_upgrades_the_crds_and_cannot_take_the_datastore_down() {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and helm"]
+#[ignore = "needs etcd, Kubernetes and helm; long"]
 fn a_release_that_adopts_keeps_its_values_and_takes_no_flags_of_adopt() {
     let cluster = Cluster::up();
     let helm = |values: &str| {

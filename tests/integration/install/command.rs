@@ -134,7 +134,7 @@ fn waiting_reports_why_the_operator_is_not_running() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_pod_that_cannot_be_scheduled_is_reported_at_once() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -161,7 +161,7 @@ fn a_pod_that_cannot_be_scheduled_is_reported_at_once() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_pod_that_the_api_refuses_is_reported_at_once() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::harness::{IMAGE, ROOT, Shell, objects};
 
 #[test]
-#[ignore = "needs helm and jq"]
+#[ignore = "needs helm and jq; long"]
 fn the_release_files_agree_with_each_other() {
     let shell = Shell::new();
     let dist = |variables: &str| {
@@ -58,7 +58,7 @@ fn the_release_files_agree_with_each_other() {
 }
 
 #[test]
-#[ignore = "needs helm and jq"]
+#[ignore = "needs helm and jq; long"]
 fn two_architectures_are_one_image_and_one_plugin() {
     let shell = Shell::new();
     // Only the header is read, so a changed one stands for a build for the other architecture.
@@ -149,7 +149,7 @@ fn sha256(shell: &Shell, file: &str) -> String {
 }
 
 #[test]
-#[ignore = "needs helm and jq"]
+#[ignore = "needs helm and jq; long"]
 fn an_incomplete_release_is_refused_before_anything_is_pushed() {
     let shell = Shell::new();
     let tag = concat!("v", env!("CARGO_PKG_VERSION"));

@@ -36,7 +36,7 @@ fn each_node_without_the_image_gets_the_command_for_its_runtime() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn always_pull_images_needs_a_registry() {
     let cluster = Cluster::with_admission_plugin("AlwaysPullImages");
     cluster.add_node("cp1", Some("192.0.2.1"));

@@ -18,7 +18,7 @@ fn pivot_request(cluster: &Cluster) -> Value {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_pivot_that_was_requested_is_followed_to_its_timeout() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -32,7 +32,7 @@ fn a_pivot_that_was_requested_is_followed_to_its_timeout() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_repeated_request_does_not_resume_a_pivot_that_was_just_stopped() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -47,7 +47,7 @@ fn a_repeated_request_does_not_resume_a_pivot_that_was_just_stopped() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn ctrl_c_ends_the_repeated_cleanup_of_a_check() {
     let cluster = Cluster::up();
     cluster.first_install("").ok();
@@ -60,7 +60,7 @@ fn ctrl_c_ends_the_repeated_cleanup_of_a_check() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn an_installation_and_its_removal_are_completed_and_a_newer_object_stays() {
     let cluster = Cluster::up();
 
@@ -81,7 +81,7 @@ fn an_installation_and_its_removal_are_completed_and_a_newer_object_stays() {
 
 /// A load balancer without a healthy backend closes connections during the TLS handshake.
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn a_load_balancer_that_has_no_backend_at_first_is_waited_for() {
     let cluster = Cluster::up();
     let url = cluster.run("kubectl config view -o jsonpath='{.clusters[0].cluster.server}'").ok();

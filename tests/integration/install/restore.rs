@@ -18,7 +18,7 @@ use crate::history::harness::{State, runtime};
 const NAMESPACE: &str = "kube-system";
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn the_operator_stays_as_it_is_and_everything_else_goes_back() {
     let cluster = installed_at_size_one();
     let backup = snapshot(&cluster, "backup.db");
@@ -49,7 +49,7 @@ fn the_operator_stays_as_it_is_and_everything_else_goes_back() {
 }
 
 #[test]
-#[ignore = "needs etcd and Kubernetes"]
+#[ignore = "needs etcd and Kubernetes; long"]
 fn without_the_present_the_user_learns_what_goes_back() {
     let cluster = installed_at_size_one();
     let backup = snapshot(&cluster, "backup.db");

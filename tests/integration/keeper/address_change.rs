@@ -44,7 +44,7 @@ fn assert_moved(bed: &Bed, node: &Node, id: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_etcd_that_runs_at_the_old_address_is_restarted_at_the_new_one() {
     let bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");

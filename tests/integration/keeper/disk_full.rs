@@ -25,7 +25,7 @@ fn fill(filler: &Path) {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn a_member_recovers_all_acknowledged_writes_once_there_is_free_space() {
     let bed = Bed::new();
     let at = bed.tmp.path().join("disk");

@@ -16,7 +16,7 @@ fn drain(id: &str) -> Option<OneShot> {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
     let bed = Bed::stable().with_strict_reconfig_check().and_boot();
     let mut node = bed.joined("cp1");
@@ -39,7 +39,7 @@ fn a_member_that_is_removed_while_it_drains_is_killed_at_once() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_voter_keeps_its_vote_while_it_drains_even_without_a_client_watch() {
     let bed = Bed::stable().with_strict_reconfig_check().and_boot();
     let mut node = bed.joined("cp1");
@@ -105,7 +105,7 @@ fn a_drain_waits_until_the_others_can_do_without_this_member() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
     let bed = Bed::with_boot();
     let mut node = bed.joined("cp1");
@@ -126,7 +126,7 @@ fn a_drain_found_after_a_power_loss_needs_a_quorum_with_this_member_counted() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -152,7 +152,7 @@ fn a_member_that_is_not_removed_is_started_again_and_not_drained_twice() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn no_response_from_the_others_does_not_count_as_a_removal() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");

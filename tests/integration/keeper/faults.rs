@@ -76,7 +76,7 @@ fn a_missing_disk_is_waited_for_and_then_the_container_exits() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_reinstalled_boot_etcd_does_not_make_a_member_count_as_removed() {
     let mut bed = Bed::new().and_boot();
     let mut node = bed.joined("cp1");
@@ -140,7 +140,7 @@ fn assert_own_listing_wins(bed: &Bed, node: &Node, cluster: &str) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_frozen_keeper_does_not_touch_etcd() {
     let bed = Bed::new();
     let node = bed.bootstrapped("cp1");
@@ -209,7 +209,7 @@ fn a_truncated_missing_or_older_order_leaves_etcd_alone_and_is_reported() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn new_settings_restart_etcd_only_on_request() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -280,7 +280,7 @@ fn assert_no_needless_restart(node: &mut Node) {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_restart_waits_until_the_others_are_a_quorum_without_it() {
     let mut bed = Bed::with_boot();
     let mut node = bed.joined("cp1");

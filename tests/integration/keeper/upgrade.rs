@@ -162,7 +162,7 @@ fn an_upgrade_keeps_etcd_running() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -197,7 +197,7 @@ fn a_keeper_that_fails_its_self_check_is_refused_and_not_tried_again() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_self_check_times_out_and_does_not_delay_a_restart_of_etcd() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -346,7 +346,7 @@ fn a_power_loss_during_probation_starts_the_old_keeper() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_keeper_whose_inherited_etcd_is_not_ready_is_neither_installed_nor_blamed() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -363,7 +363,7 @@ fn a_keeper_whose_inherited_etcd_is_not_ready_is_neither_installed_nor_blamed() 
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -389,7 +389,7 @@ fn a_keeper_under_which_etcd_keeps_exiting_goes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 async fn a_keeper_is_installed_only_if_the_api_server_is_served_as_before() {
     let bed = Bed::new();
     let mut node = serving_node(&bed);
@@ -410,7 +410,7 @@ async fn a_keeper_is_installed_only_if_the_api_server_is_served_as_before() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_upgrade_is_repeated_after_sigterm_during_probation() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -435,7 +435,7 @@ fn an_upgrade_is_repeated_after_sigterm_during_probation() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_etcd_that_dies_during_the_upgrade_is_restarted() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -463,7 +463,7 @@ fn an_etcd_that_dies_during_the_upgrade_is_restarted() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_waiting_keeper_is_upgraded_too() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");

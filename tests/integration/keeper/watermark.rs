@@ -78,7 +78,7 @@ fn last_segment(node: &Node) -> std::path::PathBuf {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
     let mut bed = Bed::with_boot();
     let mut node = voter(&bed, "cp1");
@@ -137,7 +137,7 @@ fn a_voter_whose_disk_was_rolled_back_or_whose_log_was_truncated_is_refused() {
 
 /// Otherwise `recover compare` would consider a log that has lost entries.
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_rolled_back_disk_is_still_recorded_after_its_node_was_fenced() {
     let mut bed = Bed::new().and_boot();
     let mut node = voter(&bed, "cp1");

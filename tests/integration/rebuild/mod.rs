@@ -13,7 +13,7 @@ const NAMES: &str = ".items[*].metadata.name";
 const WAITS_FOR_API: &str = "waiting for this node's API server";
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn each_refusal_names_the_way_out_and_changes_nothing() {
     let mut machines = Machines::up();
     machines.refuses("rebuild_node --yes", &["SOURCE has no backup"]);
@@ -63,7 +63,7 @@ fn each_refusal_names_the_way_out_and_changes_nothing() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn a_backup_that_grows_during_the_checks_is_refused() {
     let mut machines = Machines::up();
     machines.ok("back_up && mv backup earlier && mkdir backup");
@@ -163,7 +163,7 @@ fn rebuild_with_warnings(mut machines: Machines) {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn kubeadms_warnings_are_in_the_plan_and_files_from_windows_are_read() {
     rebuild_with_warnings(Machines::up());
 }
@@ -178,7 +178,7 @@ fn the_oldest_kubeadm_rebuilds() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn an_earlier_moment_returns_with_copied_keys_under_the_old_name_at_a_new_endpoint() {
     let mut machines = Machines::up();
     let moment = machines.ok("upload_config /controlPlaneEndpoint/d > /dev/null && back_up");
@@ -203,7 +203,7 @@ fn an_earlier_moment_returns_with_copied_keys_under_the_old_name_at_a_new_endpoi
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn the_plan_names_what_workloads_and_the_network_need_on_another_machine() {
     let mut machines = Machines::up();
     machines.ok("kubectl label node cp1 ingress=true kubernetes.io/hostname=cp1");

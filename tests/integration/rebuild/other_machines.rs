@@ -4,7 +4,7 @@ use super::harness::Machines;
 use super::{NAMES, WAITS_FOR_API};
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn etcdctls_file_and_a_copy_of_the_keys_bring_back_a_cluster_that_never_had_the_operator() {
     let mut machines = Machines::up();
     machines.ok("kubectl delete -n kube-system etcd,deployments,daemonsets --all");
@@ -25,7 +25,7 @@ fn etcdctls_file_and_a_copy_of_the_keys_bring_back_a_cluster_that_never_had_the_
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn the_plan_names_each_edit_that_is_lost_and_no_half_of_one_is_kept() {
     let mut machines = Machines::up();
     machines.ok(r#"cd old/etc/kubernetes/manifests &&
@@ -51,7 +51,7 @@ fn the_plan_names_each_edit_that_is_lost_and_no_half_of_one_is_kept() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn a_file_that_is_too_large_for_the_backup_is_named_and_can_come_from_a_copy() {
     let mut machines = Machines::up();
     machines.ok("seq -f '# %g' 99999 >> old/etc/kubernetes/encryption/config.yaml && back_up");

@@ -17,7 +17,7 @@ const CREATE_NODE_WEBHOOK: &str = r#"echo '{"apiVersion": "admissionregistration
 const SUSPENDS: &str = "Suspend EtcdBackup offsite, so that nothing is written to s3://b/p";
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn a_rehearsal_has_its_own_endpoint_and_writes_to_no_bucket() {
     let mut machines = Machines::up();
     machines.ok(CREATE_BUCKET_BACKUP);
@@ -46,7 +46,7 @@ fn a_rehearsal_has_its_own_endpoint_and_writes_to_no_bucket() {
 }
 
 #[test]
-#[ignore = "needs etcd, kubeadm, ip and root"]
+#[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn production_comes_back_after_one_question_although_a_copy_has_written_to_its_backup() {
     let mut machines = Machines::up();
     machines.ok("back_up");

@@ -11,7 +11,7 @@ use crate::keeper::common::Bed;
 const OBJECTS: &str = "/registry/etcd.database.coreos.com";
 
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn an_old_local_backup_names_the_bucket_and_the_printed_command_uses_that() {
     let s3 = S3::up();
     let bed = Bed::new();

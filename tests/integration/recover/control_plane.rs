@@ -35,7 +35,7 @@ fn ready_server(secure_port: u16) -> Member {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_result() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");

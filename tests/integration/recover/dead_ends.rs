@@ -12,7 +12,7 @@ use super::harness::{
 use crate::keeper::common::{Bed, etcd_bin};
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_stale_database_is_salvaged_and_the_archive_is_named_when_that_result_is_lost() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -56,7 +56,7 @@ fn a_stale_database_is_salvaged_and_the_archive_is_named_when_that_result_is_los
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn data_on_which_a_rebuild_has_failed_is_salvaged_the_next_time() {
     let bed = Bed::new();
     let mut nodes = bed.voters(2, &etcd_bin("etcd"));

@@ -34,7 +34,7 @@ fn at_the_question(node: &Node) -> Child {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_last_member_is_rebuilt_only_after_a_yes() {
     let bed = Bed::new();
     let mut nodes = three_members(&bed);

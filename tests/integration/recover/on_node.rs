@@ -46,7 +46,7 @@ fn certificates(node: &Node) -> [String; 4] {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn members_with_expired_certificates_recover_with_their_data() {
     let bed = Bed::new();
     let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
@@ -104,7 +104,7 @@ fn members_with_expired_certificates_recover_with_their_data() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_expired_ca_is_renewed_with_the_same_key() {
     let bed = Bed::new();
     let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
@@ -218,7 +218,7 @@ fn renewal_is_refused_if_the_certificates_would_be_unusable() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_recovery_checks_its_preconditions_and_detects_a_concurrent_recovery() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));

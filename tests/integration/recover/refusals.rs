@@ -20,7 +20,7 @@ fn stopped_member(bed: &Bed, name: &str) -> Node {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_partial_result_needs_its_own_consent() {
     let bed = Bed::new();
     let mut node = stopped_member(&bed, "cp1");
@@ -113,7 +113,7 @@ fn unusable_reports_and_snapshots_are_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_request_that_no_keeper_picks_up_is_withdrawn() {
     let bed = Bed::new();
     let node = stopped_member(&bed, "cp1");

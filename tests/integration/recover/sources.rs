@@ -15,7 +15,7 @@ use crate::keeper::common::{Bed, Node, copy_dir, etcd_bin};
 use crate::wait::until;
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn of_two_equal_logs_the_one_with_the_intact_database_survives() {
     let bed = Bed::new();
     let mut nodes = three_members(&bed);
@@ -52,7 +52,7 @@ fn of_two_equal_logs_the_one_with_the_intact_database_survives() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_salvage_needs_consent_unless_the_others_logs_show_that_nothing_is_lost() {
     let bed = Bed::new();
     let mut nodes = three_members(&bed);
@@ -77,7 +77,7 @@ fn a_salvage_needs_consent_unless_the_others_logs_show_that_nothing_is_lost() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_backup_that_is_ahead_of_a_running_member_wins_and_is_not_passed_over_for_its_key() {
     let bed = Bed::new();
     let mut nodes = three_members(&bed);
@@ -99,7 +99,7 @@ fn a_backup_that_is_ahead_of_a_running_member_wins_and_is_not_passed_over_for_it
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn backups_of_an_abandoned_history_or_another_cluster_lose_whatever_their_revision() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -169,7 +169,7 @@ fn the_newest_backup_is_taken_when_all_data_is_lost() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_backup_from_after_a_recovery_outranks_a_member_that_missed_it() {
     let bed = Bed::new();
     let mut nodes = bed.voters(2, &etcd_bin("etcd"));
@@ -189,7 +189,7 @@ fn a_backup_from_after_a_recovery_outranks_a_member_that_missed_it() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_recording_that_has_overwritten_the_members_last_write_wins_unless_that_was_restored_from_it() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -301,7 +301,7 @@ fn a_flipped_bit_in_a_key_is_damage_that_the_backup_mends() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn only_a_members_files_or_the_administrator_choose_among_ambiguous_backups() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");

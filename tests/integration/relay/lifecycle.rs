@@ -65,7 +65,7 @@ fn install_refuses_a_taken_port_and_another_ca_and_changes_nothing_when_it_is_ru
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_client_needs_a_certificate_of_the_ca_and_expired_ones_are_renewed_offline_without_a_restart() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -138,7 +138,7 @@ fn a_relay_whose_port_is_still_held_by_its_predecessors_worker_waits_for_it() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_worker_that_hangs_is_replaced() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -173,7 +173,7 @@ fn a_new_binary_that_cannot_serve_a_client_does_not_replace_the_worker() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);
@@ -207,7 +207,7 @@ fn a_staged_binary_becomes_the_cold_starts_only_after_its_trial() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
     let bed = Bed::new();
     let (mut old, new) = (cluster(&bed, 1, &[]), cluster(&bed, 1, &[]));
@@ -250,7 +250,7 @@ fn another_cluster_is_followed_only_as_the_successor_of_a_silent_one() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_record_of_a_restore_moves_a_relay_only_once_the_old_member_has_gone() {
     let bed = Bed::new();
     let [mut old, new] = [(); 2].map(|()| cluster(&bed, 1, &[]).remove(0));
@@ -278,7 +278,7 @@ fn a_record_of_a_restore_moves_a_relay_only_once_the_old_member_has_gone() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_relay_starts_over_when_its_clusters_data_is_replaced_by_an_older_copy() {
     let bed = Bed::new();
     let mut member = cluster(&bed, 1, &[]).remove(0);

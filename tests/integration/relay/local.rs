@@ -8,7 +8,7 @@ use super::harness::{Relay, cluster};
 use crate::keeper::common::Bed;
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn etcdctl_reports_the_health_of_the_nodes_own_member_and_the_api_server_does_not_depend_on_it() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);

@@ -68,7 +68,7 @@ fn transactions(member: &Member) -> f64 {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd; alone"]
+#[ignore = "needs etcd; long; alone"]
 async fn a_queue_of_seconds_causes_no_more_transactions_few_probes_and_no_moved_watch() {
     let bed = Bed::new();
     let members = cluster(&bed, 3, &[]);

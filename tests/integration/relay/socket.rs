@@ -61,7 +61,7 @@ fn serves_on_the_socket_and_without_it(etcd: &Path) {
 }
 
 #[test]
-#[ignore = "needs etcd, etcd 3.5 and etcd 3.7"]
+#[ignore = "needs etcd, etcd 3.5 and etcd 3.7; long"]
 fn each_version_serves_on_the_socket_and_keeps_its_http_and_the_relay_falls_back_on_tls() {
     let others = ["etcd-3.5", "etcd-3.7"].map(etcd_operator_test_etcd::other_etcd);
     for etcd in others {
@@ -112,7 +112,7 @@ fn common_name(certificate: &Path) -> String {
 }
 
 #[test]
-#[ignore = "needs etcd and root"]
+#[ignore = "needs etcd and root; long"]
 fn no_other_user_can_connect_to_the_socket() {
     let bed = Bed::new();
     let node = Node::adopt(&bed, cluster(&bed, 1, &[]).remove(0));

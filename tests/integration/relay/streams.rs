@@ -55,7 +55,7 @@ async fn a_watch_requiring_a_leader_gets_each_event_once_through_elections_and_m
 }
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader() {
     let bed = Bed::new();
     let mut members = cluster(&bed, 3, &[]);
@@ -90,7 +90,7 @@ fn a_watch_outlasts_reads_that_are_not_answered_and_ends_only_without_a_leader()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 async fn a_silent_watch_gets_progress_only_if_it_asked_for_it() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);

@@ -136,7 +136,7 @@ fn the_relay_accepts_exactly_the_clients_that_etcd_accepts() {
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcd and openssl; long"]
 fn our_client_accepts_exactly_the_servers_that_etcdctl_accepts() {
     let setup = Setup::new();
     let (good, bad) = (setup.names("good-"), setup.names("bad-"));
@@ -158,7 +158,7 @@ fn our_client_accepts_exactly_the_servers_that_etcdctl_accepts() {
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcd and openssl; long"]
 fn the_relays_own_certificates_may_have_any_form_that_etcds_may_have() {
     let mut setup = Setup::new();
     setup.install("good-ca-true", &setup.member.etcd.pki(), "server");
@@ -171,7 +171,7 @@ fn the_relays_own_certificates_may_have_any_form_that_etcds_may_have() {
 }
 
 #[test]
-#[ignore = "needs etcd and openssl"]
+#[ignore = "needs etcd and openssl; long"]
 fn etcds_revocation_list_versions_cipher_suites_and_allowed_hosts_hold_at_the_relay() {
     let mut setup = Setup::new();
     let (url, list) = (setup.relay.url(), setup.relay.paths.pki().join(CRL_FILE));

@@ -38,7 +38,7 @@ fn rolled_back(bed: &Bed, relay: &Relay) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 async fn a_worker_that_serves_the_api_server_is_installed_although_strangers_are_refused() {
     let bed = Bed::new();
     let (relay, _members) = relay(&bed, 35);
@@ -54,7 +54,7 @@ async fn a_worker_that_serves_the_api_server_is_installed_although_strangers_are
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 async fn a_worker_to_which_the_api_server_does_not_come_goes_back() {
     let bed = Bed::new();
     let (relay, _members) = relay(&bed, 60);
@@ -65,7 +65,7 @@ async fn a_worker_to_which_the_api_server_does_not_come_goes_back() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn the_metrics_of_an_earlier_release_tell_that_there_is_an_api_server() {
     let bed = Bed::new();
     let (relay, _members) = relay(&bed, 60);
@@ -122,7 +122,7 @@ async fn a_worker_that_refuses_a_client_of_the_old_one_goes_back_although_the_ap
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_worker_that_refuses_an_api_server_which_starts_during_its_trial_goes_back() {
     let bed = Bed::new();
     let (relay, _members) = relay(&bed, 60);
@@ -133,7 +133,7 @@ fn a_worker_that_refuses_an_api_server_which_starts_during_its_trial_goes_back()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 async fn many_connections_are_closed_slowly_only_if_a_new_worker_accepts_them() {
     let bed = Bed::new();
     let (relay, _members) = relay(&bed, 60);

@@ -268,7 +268,7 @@ async fn a_write_in_doubt_ends_with_an_error_after_which_etcds_client_does_not_r
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 async fn writes_beyond_the_relays_memory_are_rejected_and_the_others_keep_their_receipts() {
     let bed = Bed::new();
     let members = cluster(&bed, 1, &[]);

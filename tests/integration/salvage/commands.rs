@@ -56,7 +56,7 @@ fn destroy(db: &Path, keys: &[&[u8]]) -> Vec<u8> {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_lost_write_from_before_the_compaction_is_taken_from_the_log_and_each_loss_is_reported() {
     let etcd = etcd_bin("etcd");
     for is_relayed in [false, true] {
@@ -292,7 +292,7 @@ fn a_result_is_restored_for_etcd_3_5_and_3_7_too() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn any_bytes_end_in_a_sound_snapshot_or_an_error() {
     let source = Source::start(&etcd_bin("etcd"), 4, true, 60);
     let ((data, db, out), random) = (copy(&source), &mut Random(4));

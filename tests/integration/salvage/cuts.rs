@@ -309,7 +309,7 @@ impl Count {
 }
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn a_few_cuts_are_served_and_none_that_is_called_complete_is_wrong() {
     assert!(
         run(&[etcd_bin("etcd")], &[&CUTS[..3], &OTHER_DAMAGE[..5]].concat(), 8, 600).complete > 0

@@ -210,7 +210,7 @@ impl Salvaged {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_backup_from_before_a_restore_is_not_used() {
     for flags in [&[], BUMP] {
         let story = Story::start();
@@ -367,7 +367,7 @@ fn a_log_with_denied_requests_does_not_hide_a_lost_page() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_copy_whose_log_ends_before_its_database_is_not_complete() {
     for story in [Story::start(), Story::start_restored()] {
         story.put("logged", 5);
@@ -535,7 +535,7 @@ fn with_old_values() -> Story {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn damage_that_only_a_backup_shows_is_mended_or_named() {
     let story = with_old_values();
     story.put("changing", 3);

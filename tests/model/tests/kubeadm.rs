@@ -16,6 +16,7 @@ fn one_node_survives_any_three_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn three_nodes_survive_any_two_faults() {
     check(Goal::Adopt, 3, 2);
 }

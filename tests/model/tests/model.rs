@@ -1,8 +1,8 @@
 //! Explores every order of the events of a pivot, of the changes after it, and of a bootstrap, with
 //! one or two faults at any point.
 //!
-//! `cargo test` explores one fault, and ignores the slow tests. `make model` (`WORLD_ALL=1`) runs
-//! all, with two faults for up to three members.
+//! `make test-long` explores one fault, and leaves the slowest tests to the soak. `make model`
+//! (`WORLD_ALL=1`) runs all, with two faults for up to three members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -154,6 +154,7 @@ fn a_new_pod_is_rolled_out_or_rolled_back_despite_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_node_with_another_address_keeps_its_member_despite_faults() {
     let reached = survive(after(&[
         (3, 3, 2, Change::Address(Target::Follower)),
@@ -176,6 +177,7 @@ fn a_standalone_cluster_is_bootstrapped_once_despite_faults() {
 }
 
 #[test]
+#[ignore = "long"]
 fn scaling_and_replacement_survive_faults() {
     let pairs = |sizes: RangeInclusive<u32>| {
         sizes.clone().flat_map(move |from| sizes.clone().map(move |to| (from, to)))
@@ -224,6 +226,7 @@ const ELSEWHERE: [&str; 10] = [
 ];
 
 #[test]
+#[ignore = "long"]
 fn a_pivot_survives_faults_at_any_point() {
     let faults = most();
     let boot_only = Setup { boot_only_servers: 1, ..Setup::of(1, 1) };
@@ -249,6 +252,7 @@ fn a_pivot_survives_faults_at_any_point() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pivot_without_relays_survives_faults_at_any_point() {
     let jobs = [
         (
@@ -308,6 +312,7 @@ fn hasty(o: &Observed) -> Plan {
 }
 
 #[test]
+#[ignore = "long"]
 fn wrong_planners_are_caught() {
     let wrong = |planner| Pivot::new(Setup::of(3, 3), 0, planner);
     assert!(explore("without gate", wrong(without_gate)).contains(INVARIANTS_HOLD));
@@ -386,6 +391,7 @@ fn impatient(o: &Observed) -> Plan {
 }
 
 #[test]
+#[ignore = "long"]
 fn planners_that_are_wrong_after_the_pivot_are_caught() {
     let after = |faults, planner, change| Pivot::new(Setup::of(3, 3), faults, planner).then(change);
     let flipped = |alarm| Change::FlippedBits { of: Target::Leader, alarm };

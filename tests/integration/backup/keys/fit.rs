@@ -44,7 +44,7 @@ fn every_provider(letter: &str) -> Vec<Value> {
 
 /// `FIXTURE=DIR` also writes the files of a new format.
 #[test]
-#[ignore = "needs etcd, Kubernetes and root"]
+#[ignore = "needs etcd, Kubernetes and root; long"]
 fn the_right_keys_are_proven_and_each_wrong_one_is_named() {
     let etcd = Cluster::start(1, &[]);
     let url = &etcd.members[0].url;
@@ -126,7 +126,7 @@ fn save_keys(machine: &Machine, store: &Store) -> Bundle {
 }
 
 #[test]
-#[ignore = "needs etcd, Kubernetes and root"]
+#[ignore = "needs etcd, Kubernetes and root; long"]
 fn each_moment_of_a_rotation_gets_keys_with_which_a_new_machine_reads_it() {
     let etcd = Cluster::start(1, &[]);
     let member = &etcd.members[0];

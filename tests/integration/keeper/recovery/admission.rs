@@ -9,7 +9,7 @@ use super::{recovery, request, wait_step};
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn an_election_does_not_count_as_a_lost_quorum() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));

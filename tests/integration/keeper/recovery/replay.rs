@@ -11,7 +11,7 @@ use super::{recovery, request, survivor, value, wait_step};
 use crate::keeper::common::{Bed, Node, etcd_bin};
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn a_replay_that_ends_without_a_last_commit_loses_no_write() {
     let bed = Bed::new();
     let node = recover_with_commits_every(&bed, "3s", OnSigterm::Dies);
@@ -21,7 +21,7 @@ fn a_replay_that_ends_without_a_last_commit_loses_no_write() {
 }
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn a_replay_that_is_never_committed_fails_and_keeps_the_data() {
     let bed = Bed::new();
     let node = recover_with_commits_every(&bed, "1h", OnSigterm::Dies);
@@ -35,7 +35,7 @@ fn a_replay_that_is_never_committed_fails_and_keeps_the_data() {
 }
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn sigterm_ends_the_wait_for_the_commit_and_the_next_keeper_recovers() {
     const TIMED_OUT: &str = "found no commit of the replayed log";
     let bed = Bed::new();

@@ -11,7 +11,7 @@ use super::{cluster, recovery, request, revision, value, wait_for_record, wait_s
 use crate::keeper::common::{Bed, Node, etcd_bin, wait_for};
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn a_snapshot_starts_a_new_lineage_when_all_data_is_lost() {
     let bed = Bed::new();
     let mut nodes = bed.three_voters(&etcd_bin("etcd"));

@@ -24,7 +24,7 @@ fn etcd_3_5_recovers_all_acknowledged_writes_from_a_survivor() {
 }
 
 #[test]
-#[ignore = "needs etcd; heavy"]
+#[ignore = "needs etcd; long; heavy"]
 fn etcd_3_6_recovers_all_acknowledged_writes_from_a_survivor() {
     recovers_from_a_survivor(&etcd_bin("etcd"));
 }

@@ -21,8 +21,11 @@ macro_rules! changes {
 }
 
 changes! {
+    #[ignore = "long"]
     scaled_out_despite_crashes: 3, 1, After::Scale(3);
+    #[ignore = "long"]
     scaled_in_despite_crashes: 3, 3, After::Scale(1);
+    #[ignore = "long"]
     settings_rolled_out_despite_crashes: 3, 3, After::Settings;
     #[ignore = "soak"]
     version_rolled_out_despite_crashes: 3, 3, After::Version;
@@ -32,6 +35,7 @@ changes! {
     downgraded_despite_crashes: 3, 3, After::Downgrade(None);
     #[ignore = "soak"]
     replaced_with_its_node_despite_crashes: 4, 3, After::Gone(1);
+    #[ignore = "long"]
     replaced_after_a_wipe_of_the_first_despite_crashes: 3, 3, After::Wipe(0);
     #[ignore = "soak"]
     replaced_after_a_wipe_of_the_last_despite_crashes: 3, 3, After::Wipe(2);
@@ -70,6 +74,7 @@ fn converges_despite_crashes(nodes: usize, size: u32, after: After) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_corrupt_member_is_removed_during_the_alarm_and_events_report_it() {
     for is_named in [true, false] {
         let outcome = simulate(&Case {
@@ -98,6 +103,7 @@ fn a_corrupt_member_is_removed_during_the_alarm_and_events_report_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn full_databases_are_defragmented_one_at_a_time_and_events_report_it() {
     for two_controllers in [false, true] {
         let outcome =
@@ -117,6 +123,7 @@ fn full_databases_are_defragmented_one_at_a_time_and_events_report_it() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_member_whose_node_has_another_address_keeps_its_identity() {
     for node in [1, 2] {
         let outcome = simulate(&Case { after: After::Moved(node), ..Case::of(Setup::of(3, 3)) });
@@ -138,6 +145,7 @@ fn a_member_whose_node_has_another_address_keeps_its_identity() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_member_that_was_retired_needlessly_is_replaced() {
     for node in [0, 2] {
         let outcome = simulate(&Case { after: After::Retired(node), ..Case::of(Setup::of(3, 3)) });
@@ -153,6 +161,7 @@ fn a_member_that_was_retired_needlessly_is_replaced() {
 }
 
 #[test]
+#[ignore = "long"]
 fn etcd_members_restored_from_a_backup_are_corrected_without_a_restart() {
     for after in [
         After::Restored { earlier_members: false },
@@ -214,6 +223,7 @@ fn a_downgrade_that_is_disturbed_ends_with_members_that_can_read_their_data() {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_backup_precedes_a_change_of_size_but_not_the_replacement_of_a_lost_member() {
     let first = |outcome: &Outcome, who: Who, call: &str| {
         let at = outcome.calls.get(&who)?.iter().position(|one| one == call)?;

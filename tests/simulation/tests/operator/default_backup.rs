@@ -4,6 +4,7 @@ use etcd_operator_model::Setup;
 use etcd_operator_simulation::{BackupObstacle, Case, simulate};
 
 #[test]
+#[ignore = "long"]
 fn an_obstacle_is_reported_once_and_blocks_no_pivot_and_the_backup_follows_its_removal() {
     let quota = "etcdbackups \"default\" is forbidden: exceeded quota: none";
     let role = "etcdbackups is forbidden: User \"controller\" cannot create resource";

@@ -13,6 +13,7 @@ fn evictions(outcome: &Outcome) -> Vec<&String> {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_learner_on_a_dead_link_is_evicted_for_another_node() {
     let outcome = undisturbed(&Case { slow: Some((1, 0, Ms::MAX)), ..Case::of(Setup::of(4, 3)) });
     assert_eq!(outcome.members, ["cp1-1", "cp3-1", "cp4-1"], "{}", outcome.log);

@@ -37,6 +37,7 @@ fn keepers_are_upgraded_one_at_a_time_despite_crashes() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_controllers_upgrade_one_keeper_at_a_time() {
     let outcome = undisturbed(&Case {
         after: After::Upgrade,

@@ -1,7 +1,7 @@
 //! Crashes the real controller and agents in their calls: before one, after it, by losing its
 //! response, and by cutting the power of all nodes.
 //!
-//! `cargo test` runs a fixed sample, `WORLD_SEED` chooses another, and `WORLD_ALL=1` runs all
+//! `make test-long` runs a fixed sample, `WORLD_SEED` chooses another, and `WORLD_ALL=1` runs all
 //! cases. Of the equal reads between two writes only the first is a crash point, because the others
 //! make no difference.
 

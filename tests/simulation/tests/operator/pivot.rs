@@ -26,6 +26,7 @@ fn pivots() -> &'static [(u32, Case, Outcome)] {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_controller_dies_in_each_of_its_calls() {
     for (size, base, reference) in pivots() {
         run_all(&format!("controller, to {size}"), crashes(reference, Who::Controller(0), base));
@@ -33,6 +34,7 @@ fn the_controller_dies_in_each_of_its_calls() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_agent_of_boots_node_dies_in_each_of_its_calls() {
     for (size, base, reference) in pivots() {
         run_all(&format!("boot's agent, to {size}"), crashes(reference, Who::Agent(0), base));
@@ -40,6 +42,7 @@ fn the_agent_of_boots_node_dies_in_each_of_its_calls() {
 }
 
 #[test]
+#[ignore = "long"]
 fn all_nodes_lose_power_at_each_call() {
     for (size, base, reference) in pivots() {
         let mut cases = power_cuts(reference, Who::Controller(0), base);
@@ -49,6 +52,7 @@ fn all_nodes_lose_power_at_each_call() {
 }
 
 #[test]
+#[ignore = "long"]
 fn two_controllers_lead_and_one_dies() {
     let base = Case { two_controllers: true, ..Case::of(Setup::of(3, 3)) };
     let reference = undisturbed(&base);

@@ -7,6 +7,7 @@ use etcd_operator_simulation::{After, Case, Who, simulate};
 use super::{crashes, failure, power_cuts, run_all, undisturbed};
 
 #[test]
+#[ignore = "long"]
 fn the_backoff_is_skipped_only_if_all_api_servers_have_relays() {
     for clients in Clients::ALL {
         let setup = Setup { clients, refused_before: 12, ..Setup::of(3, 3) };
@@ -18,6 +19,7 @@ fn the_backoff_is_skipped_only_if_all_api_servers_have_relays() {
 }
 
 #[test]
+#[ignore = "long"]
 fn boot_etcd_stays_until_each_relay_reaches_a_new_member() {
     use RelayFault::{Dies, Firewall};
     for relay_faults in [&[Firewall][..], &[Firewall, Dies]] {
@@ -27,6 +29,7 @@ fn boot_etcd_stays_until_each_relay_reaches_a_new_member() {
 }
 
 #[test]
+#[ignore = "long"]
 fn the_agent_of_a_node_without_a_member_dies_in_each_of_its_calls() {
     let base = Case::of(Setup::of(3, 1));
     let reference = undisturbed(&base);
@@ -44,6 +47,7 @@ fn survives_without_relays(size: u32, after: After) {
 }
 
 #[test]
+#[ignore = "long"]
 fn a_pivot_without_relays_completes_despite_crashes() {
     survives_without_relays(1, After::Nothing);
     survives_without_relays(3, After::Nothing);

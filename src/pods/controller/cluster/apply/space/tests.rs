@@ -237,7 +237,7 @@ async fn real_etcd_3_5_accepts_writes_again_after_nospace() {
 }
 
 #[tokio::test]
-#[ignore = "needs etcd; fills a database"]
+#[ignore = "needs etcd; long; fills a database"]
 async fn real_etcd_3_6_accepts_writes_again_after_nospace() {
     recovers_from_nospace("etcd").await;
 }
