@@ -1853,6 +1853,13 @@ spec:
                 - path
                 - sha256
                 type: object
+              sourceAddresses:
+                additionalProperties:
+                  type: string
+                description: |-
+                  The IP address from which this node connects to each member, by the member's IP address. A
+                  new member can join only if these are InternalIPs of its Node.
+                type: object
               topConsumer:
                 description: |-
                   The resource that takes the most room in the member's database. It is set only while that has

@@ -36,9 +36,9 @@ pub use mode::{Mode, StepRules, plan};
 pub use observed::{
     Address, AdoptionState, AgentView, ApiServer, Backup, Boot, BootDrain, BootHost, ClientCounts,
     Database, Defragment, Downgrade, Etcd, EtcdHealth, Founding, Gate, Goal, KeeperBinary,
-    KeeperView, Kubeadm, KubeadmNode, ListedMember, NOBODY, Node, Observed, Persistence, Preflight,
-    Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot, Space, Spec, Stores, Tombstone,
-    Unreachable, is_data_lost,
+    KeeperView, Kubeadm, KubeadmNode, ListedMember, NOBODY, Node, Observed, Obstacle, Persistence,
+    Preflight, Preparation, Readiness, RemoteClient, RunsWith, Seat, Snapshot, Space, Spec, Stores,
+    Tombstone, Unreachable, is_data_lost,
 };
 pub use phase::Decision;
 pub use rollout::restart::RollOutTimers;

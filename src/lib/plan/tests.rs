@@ -20,6 +20,7 @@ mod keepers;
 mod kubeadm;
 mod leader;
 mod messages;
+mod obstacles;
 mod ordering;
 mod phase;
 mod preflight;
@@ -93,6 +94,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         alarmed: Vec::new(),
         stores: crate::Stores::NotCompared,
         leader_moved_at: None,
+        ineligible_nodes: Vec::new(),
         space: crate::Space::default(),
     }
 }
@@ -174,7 +176,7 @@ fn node(n: usize) -> Node {
         agent: AgentView::Fresh,
         evicted_at: None,
         evictions: 0,
-        is_taken: false,
+        obstacle: None,
     }
 }
 
@@ -212,6 +214,7 @@ fn seat(n: usize) -> Seat {
         up_since: Some(EPOCH),
         is_leaving: false,
         failed_drains: 0,
+        recorded_revisions: 0,
     }
 }
 

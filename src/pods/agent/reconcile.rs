@@ -4,6 +4,7 @@
 mod api_servers;
 mod monitor;
 mod node_files;
+mod routes;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
@@ -126,6 +127,8 @@ impl Reconciler {
         let status = &mut report.status;
         status.address_gone =
             context.member_address().is_some_and(|ip| !self.agent.host.has_address(ip));
+        status.source_addresses =
+            routes::source_addresses(&member.spec, |peer| self.agent.host.source_for(peer));
         let is_scanned = scan == Scan::Full && member.spec.role != Role::Boot;
         let scanned = is_scanned.then(|| std::mem::take(&mut status.api_servers));
         status.api_servers = self.api_servers.update(scanned, &previous.api_servers);

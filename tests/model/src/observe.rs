@@ -143,6 +143,7 @@ pub fn observe(
         alarmed: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
         leader_moved_at: None,
+        ineligible_nodes: Vec::new(),
         space: etcd_operator_plan::Space::default(),
     };
     Some(Observation { observed, version: api.version, faults_seen: world.trace.faults })
@@ -164,7 +165,7 @@ fn node(node: &crate::nodes::Node, evicted_at: Option<crate::Ms>, evictions: u32
         agent: if node.agent_answers() { AgentView::Fresh } else { AgentView::Silent },
         evicted_at: evicted_at.map(time),
         evictions,
-        is_taken: false,
+        obstacle: None,
     }
 }
 
@@ -209,6 +210,7 @@ fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, 
         is_leaving: is_away(world, seat.node) || world.nodes[seat.node].cordoned,
         // A drain takes no time here. Failed ones are covered by `tests/simulation`.
         failed_drains: 0,
+        recorded_revisions: 0,
         unsettled_since: seat.ordered.and_then(|id| controller.absences.down_since(id)),
         down_since: seat.ordered.and_then(|id| controller.absences.down_since(id)),
     }

@@ -135,6 +135,10 @@ pub struct EtcdMemberStatus {
     /// that etcd cannot listen on it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub address_gone: bool,
+    /// The IP address from which this node connects to each member, by the member's IP address. A
+    /// new member can join only if these are InternalIPs of its Node.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub source_addresses: BTreeMap<String, String>,
 }
 
 /// Certificates as the processes on a node have loaded them. Times are in seconds since the Unix

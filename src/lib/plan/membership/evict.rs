@@ -10,18 +10,21 @@ use etcd_operator_types::Timestamp;
 
 use crate::base::quorum::may_remove;
 use crate::base::{has_corrupt_data, has_lost_data, is_caught_up, listed};
-use crate::{ListedMember, Node, NodeName, Observed, Plan, Seat, Step};
+use crate::{
+    Address, EtcdHealth, ListedMember, Node, NodeName, Observed, Obstacle, Plan, Seat, Step,
+};
 
 /// After this many learner timeouts, an hour by default, an eviction no longer outweighs the zones.
 const RECENT_TIMEOUTS: u32 = 12;
 
-/// Removes a learner that has stalled or lost its data. Its ID must be in the seat's order, because
-/// it cannot start before that.
+/// Removes a learner that has stalled, lost its data or has a wrong address. Its ID must be in the
+/// seat's order, because it cannot start before that.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let evicted = |seat: &Seat| {
         let member =
             listed(seat, members).filter(|m| m.is_learner && seat.ordered == Some(m.id))?;
         let is_due = is_stalled(o, seat, member)
+            || has_wrong_address(o, seat, member)
             || ((has_lost_data(seat) || has_corrupt_data(seat))
                 && !was_evicted_just_now(o, &seat.node));
         (is_due && may_remove(members, member.id))
@@ -33,6 +36,18 @@ pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 fn is_stalled(o: &Observed, seat: &Seat, member: &ListedMember) -> bool {
     !is_caught_up(member)
         && seat.no_progress_since.is_some_and(|since| o.now.since(since) >= o.learner_timeout)
+}
+
+/// Waiting cannot help such a learner. One that responds has joined after all.
+fn has_wrong_address(o: &Observed, seat: &Seat, member: &ListedMember) -> bool {
+    let has_moved = matches!(seat.address, Address::Moved { .. });
+    member.health == EtcdHealth::Unknown && (has_moved || cannot_join(o, seat))
+}
+
+/// Whether the address of a seat's node keeps a new member from joining.
+pub(crate) fn cannot_join(o: &Observed, seat: &Seat) -> bool {
+    let node = o.nodes.iter().find(|node| node.name == seat.node);
+    node.and_then(|node| node.obstacle.as_ref()).is_some_and(Obstacle::prevents_joining)
 }
 
 /// A disk that keeps losing its data causes at most one eviction per learner timeout.

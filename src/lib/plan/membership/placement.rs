@@ -6,6 +6,9 @@ use super::{evict, replace};
 use crate::base::{is_prepared, listed};
 use crate::{HoldReason, ListedMember, Node, NodeName, Observed, Plan, Readiness, Seat, Step};
 
+/// How many nodes a message names. A standalone cluster may select hundreds.
+const NODES_IN_MESSAGE: usize = 9;
+
 /// Assigns the missing seats. A pivot gets all at once or none, so that it never starts what it
 /// cannot finish. Returns `None` if there are enough seats or no free node.
 pub(crate) fn assign(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
@@ -36,25 +39,56 @@ fn not_enough(o: &Observed, seats: usize) -> Plan {
              (node-role.kubernetes.io/control-plane) or change the selector",
         );
     }
+    let causes = causes(o).map(|causes| format!(": {causes}; otherwise"));
     Plan::hold(
         HoldReason::NotEnoughNodes,
         format!(
             "spec.size is {}, but only {seats} of the {} nodes that match spec.pod.nodeSelector \
-             can take a member (Ready, not cordoned, with an address that no other member uses, \
-             and without another etcd of this name{}); add nodes or lower spec.size",
+             can take a member{} add nodes or lower spec.size",
             o.spec.size,
             o.nodes.len(),
-            backing_off(o)
+            causes.as_deref().unwrap_or(";")
         ),
     )
 }
 
+/// Names each node that has no seat and cannot get one, with its cause.
+pub(crate) fn causes(o: &Observed) -> Option<String> {
+    let eligible = o.nodes.iter().filter_map(|node| Some((&node.name, cause(o, node)?)));
+    let ineligible = o.ineligible_nodes.iter().map(|(name, obstacle)| (name, obstacle.to_string()));
+    let has_seat = |name: &NodeName| o.seats.iter().any(|seat| seat.node == *name);
+    let unseated = eligible.chain(ineligible).filter(|(name, _)| !has_seat(name));
+    let mut causes: Vec<String> = unseated.map(|(name, cause)| format!("{name} {cause}")).collect();
+    if causes.len() > NODES_IN_MESSAGE {
+        let others = causes.split_off(NODES_IN_MESSAGE - 1).len();
+        causes.push(format!("{others} more nodes cannot take one either"));
+    }
+    (!causes.is_empty()).then(|| causes.join("; "))
+}
+
+/// The first reason why a node cannot get a seat, to follow its name in a sentence.
+fn cause(o: &Observed, node: &Node) -> Option<String> {
+    let cause = match (node.readiness, &node.obstacle) {
+        (Readiness::NotReady, _) => "is not Ready",
+        // During a pivot a node may lack its network add-on, which is installed later.
+        (Readiness::NoNetworkYet, _) if !o.boot.is_pivot() => {
+            "is not Ready, because it has no network add-on"
+        }
+        _ if node.cordoned => "is cordoned",
+        (_, Some(obstacle)) => return Some(obstacle.to_string()),
+        _ if !evict::may_return(o, node) => "is backing off after several evictions",
+        (Readiness::Ready | Readiness::NoNetworkYet, None) => return None,
+    };
+    Some(cause.to_owned())
+}
+
 /// Releases one seat without a member. Those whose member was removed come first, because the next
-/// member needs a new name and ID. Then come those beyond `spec.size`, before they get a member.
+/// member needs a new name and ID, and those whose member could not join. Then come those beyond
+/// `spec.size`, before they get a member.
 pub(crate) fn release(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let unlisted = || o.seats.iter().filter(|s| listed(s, members).is_none());
     let too_many = o.seats.len() > replace::wanted_seats(o, members);
-    let used_up = unlisted().find(|s| s.ordered.is_some());
+    let used_up = unlisted().find(|s| s.ordered.is_some() || evict::cannot_join(o, s));
     let released = used_up.or_else(|| unlisted().filter(|_| too_many).max_by_key(|s| &s.node))?;
     Some(Plan::Do(Step::Unseat { node: released.node.clone() }))
 }
@@ -80,44 +114,7 @@ fn free<'a>(o: &'a Observed, members: &[ListedMember], taken: &[NodeName]) -> Op
     for node in o.nodes.iter().filter(|n| taken.contains(&n.name) && Some(&n.name) != lost) {
         *crowd.entry(&node.zone).or_default() += 1;
     }
-    o.nodes
-        .iter()
-        .filter(|n| {
-            !taken.contains(&n.name)
-                && !n.is_taken
-                && !n.cordoned
-                && may_join(n, o)
-                && evict::may_return(o, n)
-        })
-        .min_by_key(|n| {
-            (
-                evict::recent_eviction(o, n),
-                crowd.get(n.zone.as_str()).copied().unwrap_or(0),
-                &n.name,
-            )
-        })
-}
-
-/// Names the nodes that are backing off after several evictions.
-fn backing_off(o: &Observed) -> String {
-    let backing_off = o
-        .nodes
-        .iter()
-        .filter(|n| !evict::may_return(o, n))
-        .map(|n| n.name.to_string())
-        .collect::<Vec<_>>();
-    if backing_off.is_empty() {
-        String::new()
-    } else {
-        format!("; {}: backing off after several evictions", backing_off.join(", "))
-    }
-}
-
-/// During a pivot a node may lack its network add-on, which is installed later.
-fn may_join(node: &Node, o: &Observed) -> bool {
-    match node.readiness {
-        Readiness::Ready => true,
-        Readiness::NoNetworkYet => o.boot.is_pivot(),
-        Readiness::NotReady => false,
-    }
+    o.nodes.iter().filter(|n| !taken.contains(&n.name) && cause(o, n).is_none()).min_by_key(|n| {
+        (evict::recent_eviction(o, n), crowd.get(n.zone.as_str()).copied().unwrap_or(0), &n.name)
+    })
 }

@@ -118,13 +118,15 @@ pub(crate) fn remove_lost(o: &Observed, members: &[ListedMember]) -> Option<Plan
 /// tolerance.
 pub(crate) fn no_node(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let (seat, member) = lost(o, members)?;
+    let causes =
+        super::placement::causes(o).map(|causes| format!("; {causes}")).unwrap_or_default();
     Some(Plan::hold(
         HoldReason::MemberDown,
         format!(
             "{} on {} is down along with its node, and no other node can take its place (it must \
              be Ready, not cordoned, match spec.pod.nodeSelector and have an address that no \
              member uses, including this one); bring the node back, or add a node (lowering \
-             spec.size would not improve fault tolerance)",
+             spec.size would not improve fault tolerance){causes}",
             member.id, seat.node
         ),
     ))

@@ -3,6 +3,7 @@
 mod boot;
 mod etcd;
 mod kubeadm;
+mod obstacle;
 mod persistence;
 mod seat;
 mod space;
@@ -13,6 +14,7 @@ pub use boot::{Boot, BootDrain, BootHost, ClientCounts, Gate, RemoteClient, Snap
 pub use etcd::{Downgrade, Etcd, EtcdHealth, ListedMember, NOBODY, Stores, Unreachable};
 use etcd_operator_types::{HoldReason, MemberId, NodeName, Timestamp};
 pub use kubeadm::{AdoptionState, Backup, Goal, Kubeadm, KubeadmNode};
+pub use obstacle::Obstacle;
 pub use persistence::Persistence;
 pub use seat::{Address, KeeperBinary, KeeperView, RunsWith, Seat, is_data_lost};
 pub(crate) use space::LONGEST_DEFRAGMENTATION;
@@ -31,6 +33,8 @@ pub struct Observed {
     pub spec: Spec,
     /// Nodes that may carry a member.
     pub nodes: Vec<Node>,
+    /// The nodes that may not, although a user might expect a member there.
+    pub ineligible_nodes: Vec<(NodeName, Obstacle)>,
     /// The EtcdMembers with the role Member.
     pub seats: Vec<Seat>,
     /// Boot etcd.
@@ -174,9 +178,8 @@ pub struct Node {
     pub evicted_at: Option<Timestamp>,
     /// How many learners were evicted from it since it last had a voter.
     pub evictions: u32,
-    /// Whether the peer URL of a seat here is already used by another node's seat or by a foreign
-    /// member.
-    pub is_taken: bool,
+    /// What else keeps a new member off it.
+    pub obstacle: Option<Obstacle>,
 }
 
 /// The Ready condition of a node.

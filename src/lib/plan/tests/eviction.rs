@@ -169,7 +169,7 @@ fn a_node_with_repeated_evictions_backs_off_exponentially() {
         does(&o, Step::AssignSeats { nodes: vec![name(3)] });
         if timeouts > 0 {
             o.nodes[2].evicted_at = Some(now - timeouts * LEARNER_TIMEOUT + ms(1));
-            holds(&o, HoldReason::NotEnoughNodes, "cp3: backing off after several evictions");
+            holds(&o, HoldReason::NotEnoughNodes, "cp3 is backing off after several evictions");
         }
     }
 }

@@ -85,11 +85,9 @@ fn not_without_its_agent_nor_without_a_quorum_of_the_others() {
 }
 
 #[test]
-fn a_learner_is_never_updated_but_evicted_after_the_timeout() {
-    let mut o = moved(3, 60_000);
+fn a_learner_is_never_updated_but_evicted() {
+    let mut o = moved(3, 0);
     member(&mut o, 3).is_learner = true;
-    waits(&o, WaitFor::LearnerStarts);
-    o.seats[2].no_progress_since = Some(NOW - o.learner_timeout);
     does(&o, Step::Evict { node: name(3), member: id(3) });
 }
 
@@ -125,7 +123,7 @@ fn a_seat_is_never_told_to_run_as_the_member_of_another() {
     // No seat is assigned to such a node.
     let mut o = after_the_pivot(3);
     o.spec.size = 4;
-    o.nodes[3].is_taken = true;
+    o.nodes[3].obstacle = Some(crate::Obstacle::AddressInUse([10, 0, 0, 3].into()));
     does(&o, Step::AssignSeats { nodes: vec![name(5)] });
 }
 

@@ -71,6 +71,10 @@ pub trait Host: Send + Sync {
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>>;
     /// Whether an interface of the node has this address, so that a process could listen there.
     fn has_address(&self, ip: IpAddr) -> bool;
+    /// The address from which the node connects to `peer`, if it has a route there.
+    fn source_for(&self, _peer: IpAddr) -> Option<IpAddr> {
+        None
+    }
     /// Checks at these endpoints that the other voters are a quorum without this member.
     fn others_are_a_quorum<'a>(
         &'a self,
@@ -134,6 +138,10 @@ impl Host for Linux {
 
     fn has_address(&self, ip: IpAddr) -> bool {
         etcd_operator_node::host::has_address(ip)
+    }
+
+    fn source_for(&self, peer: IpAddr) -> Option<IpAddr> {
+        etcd_operator_node::boot::source_address(peer)
     }
 
     fn get<'a>(&'a self, url: &'a str, path: &'a str) -> BoxFuture<'a, Option<Response>> {

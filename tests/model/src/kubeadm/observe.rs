@@ -58,6 +58,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         alarmed: Vec::new(),
         stores: plan::Stores::Compared { same, other: Vec::new(), down: Vec::new() },
         leader_moved_at: None,
+        ineligible_nodes: Vec::new(),
         space: plan::Space::default(),
     }
 }
@@ -127,7 +128,7 @@ fn ready_node(index: usize) -> plan::Node {
         agent: plan::AgentView::Fresh,
         evicted_at: None,
         evictions: 0,
-        is_taken: false,
+        obstacle: None,
     }
 }
 
@@ -156,5 +157,6 @@ fn seat(index: usize, node: &Node) -> Option<plan::Seat> {
         up_since: node.serves().then_some(Timestamp::EPOCH),
         is_leaving: false,
         failed_drains: 0,
+        recorded_revisions: 0,
     })
 }

@@ -20,8 +20,8 @@ enum SignError {
     #[error("the node runs an etcd that this cluster did not start")]
     Foreign,
     #[error(
-        "no address is known for node {0}: it has no InternalIP, or does not match \
-         spec.pod.nodeSelector"
+        "no address is known for node {0}: it has no InternalIP that is only its own, or does not \
+         match spec.pod.nodeSelector"
     )]
     NoAddress(String),
     #[error(transparent)]

@@ -14,6 +14,7 @@ pub(super) mod kubeadm;
 pub(super) mod learners;
 pub(super) mod maintenance;
 pub(super) mod member_sync;
+pub(super) mod obstacles;
 mod outline;
 pub(super) mod ownership;
 pub(super) mod preflight;
@@ -152,6 +153,7 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         step_rules: view.mode.step_rules,
         spec: spec(view),
         nodes: view.nodes.iter().map(|node| seats::node(view, node)).collect(),
+        ineligible_nodes: obstacles::ineligible_nodes(view),
         seats: view.seats().into_iter().map(seat).collect(),
         boot: boot::boot(view, pivot),
         founding: standalone::bootstrap(context, view, lifecycle).founding(),

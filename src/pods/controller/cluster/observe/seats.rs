@@ -1,10 +1,15 @@
 //! The nodes and the seats, as the planner's input.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use std::net::SocketAddr;
+
 use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
+use etcd_operator_backup::history::Copies;
 use etcd_operator_plan::mode::CaSource;
 
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
-use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_plan::{
     self as plan, Address, AgentView, KeeperBinary, KeeperView, RunsWith, SeatSeen, StallTimer,
 };
@@ -12,7 +17,7 @@ use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timesta
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 
-use super::{kubeadm, rollout};
+use super::{kubeadm, obstacles, rollout};
 use crate::cluster::desired;
 use crate::cluster::view::View;
 use crate::nodes;
@@ -22,6 +27,8 @@ use crate::state::{Health, Listed, Membership};
 pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     let name = node.name_any();
     let member = view.member_of(&name);
+    // A new address may well be the cure for what has caused the evictions.
+    let at_same_address = member.filter(|member| !has_new_address(view, node, member));
     plan::Node {
         zone: node.labels().get("topology.kubernetes.io/zone").cloned().unwrap_or_default(),
         cordoned: nodes::is_cordoned(node),
@@ -31,10 +38,9 @@ pub(super) fn node(view: &View, node: &Node) -> plan::Node {
         } else {
             AgentView::Silent
         },
-        evicted_at: member.and_then(|member| evicted_at(member, view.now)),
-        evictions: member.map_or(0, |member| member.spec.evictions),
-        // Without an EtcdMember, the agent could not learn of a seat.
-        is_taken: member.is_none_or(|member| is_taken(view, member)),
+        evicted_at: at_same_address.and_then(|member| evicted_at(member, view.now)),
+        evictions: at_same_address.map_or(0, |member| member.spec.evictions),
+        obstacle: obstacles::of(view, node),
         name: NodeName(name),
     }
 }
@@ -44,30 +50,11 @@ pub(crate) fn evicted_at(member: &EtcdMember, now: Timestamp) -> Option<Timestam
     Timestamp::parse(member.spec.evicted.as_deref()?).filter(|at| *at <= now)
 }
 
-/// Whether a new member on this node could collide with another etcd.
-fn is_taken(view: &View, member: &EtcdMember) -> bool {
-    // A replacement has the name of the removed member, so the keeper must know of the removal.
-    let is_read = member.order().is_some_and(|it| it.sequence <= member.known_order().sequence);
-    let may_get_seat = view.mode.places_members || kubeadm::is_replaced(view, member) && is_read;
-    if !may_get_seat {
-        return true;
-    }
-    let (name, ip) = (&member.spec.node_name, view.member_ip(&member.spec.node_name));
-    let may_have_etcd = !member.has_reported() || view.has_foreign_etcd(member);
-    if !view.mode.serves_api && (ip.is_none() || may_have_etcd) {
-        return true;
-    }
-    let is_used = |url: String| {
-        let of_seat = |other: &&EtcdMember| {
-            other.spec.node_name != *name
-                && other.order().is_some_and(|order| order.peer_url == url)
-        };
-        let is_own =
-            |listed: &Listed| listed.name.is_empty() || generation_in(&listed.name, name).is_some();
-        view.seats().iter().any(of_seat)
-            || view.listed().iter().any(|listed| listed.peer_urls.contains(&url) && !is_own(listed))
-    };
-    view.etcd.is_ok() && ip.is_none_or(|ip| is_used(url::https(ip, view.ports().peer)))
+/// Whether the node no longer has the address of its last seat.
+fn has_new_address(view: &View, node: &Node, member: &EtcdMember) -> bool {
+    let ordered = member.order().and_then(|order| url::address(&order.peer_url));
+    let is_lost = |ordered: SocketAddr| !nodes::ips(node).contains(&ordered.ip());
+    view.mode.uses_node_addresses && ordered.is_some_and(is_lost)
 }
 
 pub(crate) fn down_voters(view: &View) -> Vec<MemberId> {
@@ -126,8 +113,24 @@ pub(super) fn seat(
         away_since: health.absences.away_since(&node),
         is_leaving: view.is_leaving(node.as_str()),
         failed_drains: id.map_or(0, |id| state.failed_drains.count(id, view.now)),
+        recorded_revisions: recorded_revisions(view, &member.spec.node_name),
         node,
     }
+}
+
+/// How many revisions the copies of all continuous backups on a node have.
+fn recorded_revisions(view: &View, node: &str) -> u64 {
+    let requests = view.members.iter().flat_map(|member| &member.spec.recordings);
+    let windows =
+        BTreeMap::from_iter(requests.map(|request| (&request.name, request.window_seconds)));
+    let of_backup = |(backup, seconds): (&String, i64)| {
+        let statuses = view.members.iter().flat_map(|member| &member.status);
+        let all = statuses.flat_map(|status| &status.recordings);
+        let reports = Vec::from_iter(all.filter(|report| report.name == *backup).cloned());
+        let window = Duration::from_secs(seconds.unsigned_abs());
+        Copies { reports: &reports, window, now: view.now }.revisions_on(node)
+    };
+    windows.into_iter().map(of_backup).sum()
 }
 
 /// The peer URL that etcd lists for the member in a seat's order.
@@ -141,6 +144,10 @@ pub(crate) fn address(view: &View, state: &Membership, member: &EtcdMember) -> A
     let judge = || {
         let (ordered, node) = (&member.order()?.peer_url, view.node(&member.spec.node_name)?);
         let is_answered = state.address_loss.is_answered(&member.node(), member.nonce());
+        // Nothing runs yet that a wrong Node object could harm.
+        let is_unstarted = |listed: &Listed| listed.is_learner && listed.name.is_empty();
+        let follows_node =
+            view.mode.uses_node_addresses && view.ordered_member(member).is_some_and(is_unstarted);
         let facts = AddressFacts {
             ordered: url::address(ordered)?,
             listing: match listed_url(view, member) {
@@ -151,8 +158,8 @@ pub(crate) fn address(view: &View, state: &Membership, member: &EtcdMember) -> A
                 }
             },
             of_node: &view.own_ips(node),
-            is_gone: if kubeadm::serves_at_manifest_address(view, member) {
-                // If the order has another address than the manifest, the member has left it.
+            is_gone: if follows_node || kubeadm::serves_at_manifest_address(view, member) {
+                // If the order has another address than the Node or the manifest, it is outdated.
                 Some(true)
             } else {
                 is_answered.then(|| member.is_address_gone())

@@ -11,6 +11,7 @@ use etcd_operator_types::{KeeperPhase, Ports};
 
 use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
+use crate::cluster::observe::obstacles;
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
 use crate::state::Listed;
@@ -176,7 +177,13 @@ fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember)
     {
         text += &format!(", last evicted at {at}");
     }
-    let keeper = view.member_of(seat.node.as_str()).and_then(|member| member.keeper());
+    let object = view.member_of(seat.node.as_str());
+    if member.health == EtcdHealth::Unknown
+        && let Some(obstacle) = object.and_then(|object| obstacles::other_source(view, object))
+    {
+        return format!("{text}, which {obstacle}");
+    }
+    let keeper = object.and_then(|object| object.keeper());
     if let Some(keeper) = keeper.filter(|keeper| !keeper.message.is_empty()) {
         let reason = if keeper.reason.is_empty() { &keeper.phase } else { &keeper.reason };
         text += &format!(" ({reason}: {})", keeper.message);

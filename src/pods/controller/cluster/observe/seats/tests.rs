@@ -8,12 +8,22 @@ use super::*;
 use crate::cluster::testing::{self, answer, listed, member, reading, seated, state, view};
 
 #[test]
-fn a_node_without_an_etcd_member_gets_no_seat() {
-    let cp1 = testing::node("cp1", &["10.0.0.9"]);
-    let mut view = view(vec![cp1.clone()]);
-    assert!(node(&view, &cp1).is_taken);
-    view.members.push(member(Role::Candidate, json!({})));
-    assert!(!node(&view, &cp1).is_taken);
+fn a_new_address_ends_the_backoff_and_moves_a_learner_that_has_not_started() {
+    let observe = |address: &str, learner_name: &str| {
+        let cp1 = testing::node("cp1", &[address]);
+        let mut view = view(vec![cp1.clone()]);
+        let mut member = seated("etcd:v3.6.16", json!({}));
+        (member.spec.evictions, member.spec.evicted) = (3, Some(view.now.to_string()));
+        let peer_urls = vec!["https://10.0.0.7:22380".into()];
+        let name = learner_name.into();
+        view.etcd = reading(vec![Listed { name, peer_urls, is_learner: true, ..listed(7, None) }]);
+        view.members.push(member.clone());
+        let has_moved = super::address(&view, &state().membership, &member) != Address::Right;
+        (node(&view, &cp1).evictions, has_moved)
+    };
+    assert_eq!(observe("10.0.0.7", ""), (3, false));
+    assert_eq!(observe("10.0.0.8", ""), (0, true));
+    assert_eq!(observe("10.0.0.8", "cp1-1"), (0, false), "the Node alone may be wrong");
 }
 
 #[test]
@@ -32,6 +42,23 @@ fn the_status_does_not_tell_for_how_long_a_member_has_been_up() {
         seat(&view, &state.health, &state.membership, &member, None).up_since,
         Some(view.now)
     );
+}
+
+#[test]
+fn a_former_copy_counts_as_history_of_its_node() {
+    let mut view = view(Vec::new());
+    let now = view.now.to_string();
+    let window = json!({"from": now, "until": now, "firstRevision": 11, "lastRevision": 30});
+    let copy = json!({
+        "name": "default", "node": "cp1", "path": "/b", "time": now, "reason": "RecorderMoved",
+        "windows": [window],
+    });
+    let request = json!({"name": "default", "windowSeconds": 600, "clusterUID": ""});
+    let mut recorder = member(Role::Member, json!({}));
+    recorder.spec.node_name = "cp2".into();
+    recorder.spec.recordings.push(serde_json::from_value(request).unwrap());
+    view.members = vec![seated("etcd:v3.6.16", json!({"recordings": [copy]})), recorder];
+    assert_eq!(["cp1", "cp2"].map(|node| recorded_revisions(&view, node)), [20, 0]);
 }
 
 #[test]
