@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etcd_operator_types::KeeperReason;
+use etcd_operator_types::{KeeperReason, MemberId};
 
 use crate::clock::instant;
 
@@ -14,15 +14,16 @@ const FAULT_DELAY: Duration = Duration::from_secs(600);
 const NO_QUORUM: Duration = Duration::from_secs(30);
 /// The delay after the first failed join. It doubles with each further one.
 const JOIN_DELAY: Duration = Duration::from_millis(250);
-/// How many failed joins one keeper process retries. Each leaves an almost empty directory in the
+/// The delay stops doubling at 17 min. Each failed join leaves an almost empty directory in the
 /// archive.
-const MAX_JOIN_RETRIES: u32 = 8;
+const MAX_JOIN_DOUBLINGS: u32 = 12;
 
 /// Counts etcd's failures, and says when it may start again.
 #[derive(Debug, Default)]
 pub struct Backoff {
     failures: u32,
-    failed_joins: u32,
+    /// The member whose join failed last, and how often it has.
+    failed_joins: Option<(MemberId, u32)>,
     until: Option<Instant>,
     /// How many exits in a row have reported a data fault.
     faults: u32,
@@ -41,10 +42,13 @@ impl Backoff {
         delay
     }
 
-    /// Records a failed first start that may be retried, and returns the delay.
-    pub fn record_failed_join(&mut self) -> Duration {
-        let delay = JOIN_DELAY.saturating_mul(1 << self.failed_joins.min(8));
-        self.failed_joins += 1;
+    /// Records a failed first start, and returns the delay until the same member tries again. It
+    /// never gives up, because an ID that counts as used without any data is reported as `DataLost`.
+    pub fn record_failed_join(&mut self, member: MemberId) -> Duration {
+        let own = self.failed_joins.filter(|(failed, _)| *failed == member);
+        let earlier = own.map_or(0, |(_, count)| count);
+        let delay = JOIN_DELAY.saturating_mul(1 << earlier.min(MAX_JOIN_DOUBLINGS));
+        self.failed_joins = Some((member, earlier.saturating_add(1)));
         self.until = Some(instant() + delay);
         delay
     }
@@ -52,10 +56,6 @@ impl Backoff {
     /// How often in a row etcd has exited early.
     pub fn failures(&self) -> u32 {
         self.failures
-    }
-
-    pub fn may_retry_join(&self) -> bool {
-        self.failed_joins < MAX_JOIN_RETRIES
     }
 
     /// Records the data fault, if any, that etcd reported when it exited. Returns the fault once
@@ -70,7 +70,7 @@ impl Backoff {
 
     /// Whether the last etcd exited early, or any join has failed in this keeper process.
     pub fn has_failed(&self) -> bool {
-        self.failures > 0 || self.failed_joins > 0
+        self.failures > 0 || self.failed_joins.is_some()
     }
 
     /// Forgets all failures except the failed joins.
@@ -101,6 +101,14 @@ impl Backoff {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn failed_joins_slow_down_only_their_own_member() {
+        let mut backoff = Backoff::default();
+        let delays = Vec::from_iter((0..40).map(|_| backoff.record_failed_join(MemberId(1))));
+        assert_eq!((delays[0], delays[39]), (JOIN_DELAY, Duration::from_secs(1024)));
+        assert_eq!(backoff.record_failed_join(MemberId(2)), JOIN_DELAY);
+    }
 
     #[test]
     fn delays_double_up_to_the_limit_and_start_over_after_a_reset() {

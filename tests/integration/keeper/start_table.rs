@@ -6,10 +6,11 @@ use etcd_operator_node::contract::{OneShot, Permission, PermissionKind};
 use etcd_operator_test_etcd::Member;
 use etcd_operator_types::KeeperPhase;
 
-use super::common::{self, Bed, copy_dir};
+use super::common::{Bed, Node, copy_dir};
+use crate::wait::until;
 
 /// A node with an order for a member that boot etcd lists. Nothing runs on it yet.
-fn added_node(bed: &Bed, name: &str) -> common::Node {
+fn added_node(bed: &Bed, name: &str) -> Node {
     let mut node = bed.node(name);
     node.write_order();
     node.start_keeper();
@@ -26,7 +27,7 @@ fn segment(dir: &std::path::Path) -> std::path::PathBuf {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn without_a_quorum_the_keeper_waits_on_empty_foreign_or_damaged_data() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -79,7 +80,7 @@ fn a_listed_member_that_ran_here_and_lost_its_data_never_rejoins() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_listed_member_with_a_damaged_log_is_refused() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -94,7 +95,7 @@ fn a_listed_member_with_a_damaged_log_is_refused() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_listed_member_without_a_state_may_have_run_here_and_never_joins() {
     let bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -124,7 +125,7 @@ fn another_members_data_is_archived_when_the_cluster_waits_for_this_member() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_removed_member_never_runs_again_and_is_archived_only_on_request() {
     let mut bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -186,7 +187,7 @@ fn only_the_orphaned_data_of_a_removed_member_is_archived_when_the_next_one_join
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refused() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -200,7 +201,7 @@ fn a_listed_member_that_ran_here_and_finds_foreign_data_archives_it_and_is_refus
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn an_unlisted_member_waits_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -221,7 +222,7 @@ fn an_unlisted_member_waits_regardless_of_the_data() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn foreign_data_is_left_alone_until_a_member_is_added() {
     let bed = Bed::with_boot();
     let mut node = bed.learner("cp1");
@@ -245,7 +246,7 @@ fn bootstrap(id: &str) -> Permission {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_permission_is_used_once() {
     let bed = Bed::new();
     let mut node = bed.bootstrapped("cp1");
@@ -260,7 +261,7 @@ fn a_permission_is_used_once() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_permission_that_is_older_than_the_state_permits_nothing() {
     let bed = Bed::new();
     let mut node = bed.node("cp1");
@@ -275,19 +276,20 @@ fn a_permission_that_is_older_than_the_state_permits_nothing() {
 
 #[test]
 #[ignore = "needs etcd"]
-fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
+fn a_first_start_that_keeps_failing_before_there_is_a_log_is_retried_and_loses_no_data() {
+    const FAILURES: usize = 10;
     let bed = Bed::new();
     let mut node = bed.node("cp1");
-    // This etcd exits once, before it has created anything.
-    let (real, once) = (node.etcd.clone(), node.paths.keeper().with_file_name("once"));
-    let script = once.with_file_name("etcd-that-fails-once");
+    // This etcd exits before it has created anything, until the file `cured` exists.
+    let (real, cured) = (node.etcd.clone(), node.paths.keeper().with_file_name("cured"));
+    let script = cured.with_file_name("etcd-that-fails");
     let text = format!(
-        "#!/bin/sh\ncase \"$1\" in --version) ;; *) [ -e {once} ] || {{ : >{once}; exit 1; }} ;; \
-         esac\nexec {real} \"$@\"\n",
-        once = once.display(),
+        "#!/bin/sh\ncase \"$1\" in --version) ;; *) [ -e {cured} ] || exit 1 ;; esac\n\
+         exec {real} \"$@\"\n",
+        cured = cured.display(),
         real = real.display()
     );
-    fs::create_dir_all(once.parent().unwrap()).unwrap();
+    fs::create_dir_all(cured.parent().unwrap()).unwrap();
     fs::write(&script, text).unwrap();
     fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     node.etcd = script;
@@ -295,17 +297,22 @@ fn a_bootstrap_that_failed_before_there_was_a_log_is_retried() {
     node.start_keeper();
     node.wait_phase(KeeperPhase::Waiting, "NotAddedYet");
     node.change_order(|o| o.permission = Some(bootstrap("boot-cp1")));
-    node.wait_ready();
-    assert!(
-        once.exists() && node.log().contains("exited during its first start"),
-        "{}",
-        node.log()
-    );
+    let node = std::cell::RefCell::new(node);
+    // Each new order ends the keeper's delay.
+    let with_new_order = |condition: &dyn Fn(&Node) -> bool| {
+        node.borrow_mut().change_order(|_| {});
+        condition(&node.borrow())
+    };
+    let failures = |node: &Node| node.log().matches("exited during its first start").count();
+    until("each failed start is undone", || with_new_order(&|node| failures(node) >= FAILURES));
+    fs::write(&cured, "").unwrap();
+    until("etcd is ready", || with_new_order(&|node| node.probe("/readyz") == Some(200)));
+    let node = node.into_inner();
     assert!(node.state().consumed.contains(&"boot-cp1".to_owned()));
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn without_an_order_nothing_starts_regardless_of_the_data() {
     let bed = Bed::with_boot();
     let mut node = bed.node("cp1");
@@ -316,7 +323,7 @@ fn without_an_order_nothing_starts_regardless_of_the_data() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn a_response_from_another_cluster_is_ignored() {
     let mut bed = Bed::with_boot();
     let mut node = added_node(&bed, "cp1");
@@ -376,7 +383,7 @@ fn a_peer_url_that_the_cluster_does_not_list_is_reported_before_etcd_starts() {
 }
 
 #[test]
-#[ignore = "needs etcd"]
+#[ignore = "needs etcd; long"]
 fn several_learners_join_at_once() {
     let bed = Bed::new().and_boot();
     let boot = bed.boot().url.clone();

@@ -34,7 +34,7 @@ pub(super) fn handle(
     let never_had_log = running.first_start.as_ref().is_some_and(FirstStart::never_had_log);
     let may_rejoin = never_had_log && undo_first_start(keeper, &running);
     let delay = if may_rejoin {
-        keeper.backoff.record_failed_join()
+        keeper.backoff.record_failed_join(running.owner.member)
     } else if is_stable(&running) {
         keeper.backoff.reset();
         Duration::ZERO
@@ -68,9 +68,6 @@ pub(super) fn is_stable(running: &Running) -> bool {
 ///
 /// etcd's files are archived first. If anything fails after that, the ID still counts as used.
 fn undo_first_start(keeper: &mut Keeper, running: &Running) -> bool {
-    if !keeper.backoff.may_retry_join() {
-        return false;
-    }
     if let Err(error) =
         disk::archive(&keeper.paths, &running.order.member_name, keeper.args.archive_limit)
     {
