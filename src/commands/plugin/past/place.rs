@@ -5,7 +5,9 @@
 //! the source is a member's own database, which has the revisions since the last compaction.
 
 use clap::Args;
-use etcd_operator_api::cluster::{BackupEncryption, CONTROL_PLANE_LABEL, MemberRole, MemberState};
+use etcd_operator_api::cluster::{
+    BackupEncryption, CONTROL_PLANE_LABEL, EtcdClusterSpec, MemberRole, MemberState,
+};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_backup::history::Moment;
 use etcd_operator_backup::{Bucket, Identities};
@@ -118,7 +120,7 @@ impl Place {
                 api_server,
             });
         }
-        let advice = advice_on_nodes(session, &members).await;
+        let advice = advice_on_nodes(session, &cluster.spec, &members).await;
         Err(failed(format!(
             "no node with that history runs a healthy member, an agent and the pod of an API server; {}",
             advice.as_deref().unwrap_or("see `kubectl etcd status`")
@@ -258,13 +260,19 @@ fn specs_with_label(pods: &[Pod], key: &str, value: &str) -> Vec<PodSpec> {
 
 /// Advice for a member whose Node was deleted, or has lost the control-plane label that its agent
 /// needs. A kubelet registers only when it starts, and is not allowed to set that label itself.
-async fn advice_on_nodes(session: &Session, members: &[MemberState]) -> Option<String> {
+async fn advice_on_nodes(
+    session: &Session,
+    spec: &EtcdClusterSpec,
+    members: &[MemberState],
+) -> Option<String> {
     for MemberState { node: name, .. } in members {
         let next = format!(
             "run `kubectl label node {name} {CONTROL_PLANE_LABEL}=`, and try again once its pods run"
         );
         match Api::<Node>::all(session.client()).get_opt(name).await.ok()? {
             None => return Some(format!("Node {name} is gone: restart its kubelet, {next}")),
+            // A worker that the cluster selects is not meant to have that label.
+            Some(node) if spec.selects(node.labels()) => {}
             Some(node) if !node.labels().contains_key(CONTROL_PLANE_LABEL) => {
                 return Some(format!("Node {name} lacks the label of the control plane: {next}"));
             }
