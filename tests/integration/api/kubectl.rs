@@ -147,7 +147,7 @@ fn a_healthy_cluster_is_shown(admin: &User) {
             "role": "Voter",
             "healthy": true,
             "leader": n == 2,
-            "version": "3.6.16",
+            "version": "3.6.18",
             "dbSizeMiB": 120,
             "lastTransitionTime": "2025-12-29T00:00:00Z",
         })
@@ -166,7 +166,7 @@ fn a_healthy_cluster_is_shown(admin: &User) {
         "reason": "",
         "message": "",
         "size": 3,
-        "currentVersion": "3.6.16",
+        "currentVersion": "3.6.18",
         "observedGeneration": 99,
         "memberStates": [member(1), member(2), member(3)],
         "conditions": [
@@ -181,7 +181,7 @@ fn a_healthy_cluster_is_shown(admin: &User) {
         0,
         &[
             "cli/c: Healthy",
-            "3 of 3 members ready, etcd 3.6.16; tolerates 1 more failure",
+            "3 of 3 members ready, etcd 3.6.18; tolerates 1 more failure",
             "cp2-1   voter, leader",
         ],
     );
@@ -270,7 +270,7 @@ fn backup_waits_for_completion(admin: &User) {
         "node": "cp1",
         "path": "/backups/now/x.db.zst",
         "time": time,
-        "etcdVersion": "3.6.16",
+        "etcdVersion": "3.6.18",
         "clusterID": "1",
         "revision": 4711,
         "bytes": 1 << 20,
@@ -288,7 +288,7 @@ fn backup_waits_for_completion(admin: &User) {
     let (code, out, error) = outcome(command.wait_with_output().unwrap());
     assert!(code == 0 && out.contains("cp1:/backups/now/x.db.zst"), "{code}: {out}{error}");
     admin.expect(&["backup", "now"], 1, &["EtcdBackup now already exists"]);
-    admin.expect(&["status"], 0, &["by now, revision 4711, on cp1"]);
+    admin.expect(&["status"], 0, &["(revision 4711), from now on cp1"]);
 }
 
 /// Runs kubectl until its output is accepted, and returns that output.

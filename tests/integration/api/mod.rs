@@ -45,6 +45,5 @@ fn the_api_server_enforces_schemas_rbac_and_admission_policies() {
     permissions::service_accounts_have_minimal_permissions(&api);
     permissions::agents_write_only_their_own_nodes_status(&api);
     kubectl::the_plugin_reports_and_changes_objects(&api);
-    replicas::the_standby_is_evicted_once_a_second_node_runs_an_agent(&api);
     protection::datastore_dependencies_cannot_be_deleted_by_mistake(&api);
 }

@@ -4,14 +4,18 @@ use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::harness::{Api, Running};
+use super::harness::{Api, ROOT, Running};
 use crate::wait::until;
 
 const ACCOUNT: &str = "etcd-operator-controller";
 
 /// Runs the real controller with its service account. No scheduler or kubelet runs here, so an
 /// evicted pod stays, with a deletion timestamp.
-pub fn the_standby_is_evicted_once_a_second_node_runs_an_agent(api: &Api) {
+#[test]
+#[ignore = "needs etcd and Kubernetes"]
+fn the_standby_is_evicted_once_a_second_node_runs_an_agent() {
+    let api = &Api::up();
+    api.ok(&["apply", "-k", &format!("{ROOT}/deploy")], None);
     let no_network = json!({"type": "Ready", "status": "False", "message": "NetworkReady=false"});
     api.create(&json!({
         "apiVersion": "v1",
@@ -30,8 +34,6 @@ pub fn the_standby_is_evicted_once_a_second_node_runs_an_agent(api: &Api) {
     let patch = ["patch", "pod", "agent", "-n", "kube-system", "--subresource=status", "-p"];
     api.ok(&[&patch[..], &[&running]].concat(), None);
 
-    // The controller would otherwise wait for the Lease of an earlier one to expire.
-    api.ok(&["delete", "lease", "etcd-operator", "-n", "kube-system", "--ignore-not-found"], None);
     let _leader = start_with_service_account(api, "leader");
     let is_evicted = |pod: &str| !api.field("pod", pod, ".metadata.deletionTimestamp").is_empty();
     until("the standby is evicted", || is_evicted("standby"));
