@@ -4,9 +4,9 @@
 use std::fs;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use etcd_operator_agent::AgentArgs;
-use etcd_operator_node::boot::default_address;
 use etcd_operator_node::host::has_address;
 
 /// systemd reads the drop-ins in the order of their names, and the environment files override them.
@@ -108,7 +108,7 @@ fn read_lines(node: &AgentArgs, file: &Path) -> Vec<Line> {
 
 /// The address that a kubelet without `--node-ip` chooses on this machine, or `None` if that is not
 /// certain. The kubelet takes an address of the machine to which the Node's name resolves, and
-/// otherwise the address of the default route.
+/// otherwise the first address of the default route's interface.
 pub(super) fn own_choice(node_name: &str) -> Option<IpAddr> {
     let resolved = match (node_name, 0).to_socket_addrs() {
         Ok(addresses) => Vec::from_iter(addresses.map(|address| address.ip())),
@@ -116,7 +116,24 @@ pub(super) fn own_choice(node_name: &str) -> Option<IpAddr> {
         Err(_) => Vec::new(),
     };
     let own = Vec::from_iter(resolved.into_iter().filter(|ip| has_address(*ip)));
-    choose(&own, default_address())
+    choose(&own, first_address_of_default_interface(run_ip))
+}
+
+/// If the interface has several addresses, such as a floating one, the first address need not be the
+/// address from which the machine connects. `run_ip` returns the output of the command `ip`.
+fn first_address_of_default_interface(
+    run_ip: impl Fn(&[&str]) -> Option<String>,
+) -> Option<IpAddr> {
+    let word_after = |key: &str, text: String| {
+        text.split_whitespace().skip_while(|word| *word != key).nth(1).map(str::to_owned)
+    };
+    let interface = word_after("dev", run_ip(&["route", "show", "default"])?)?;
+    let addresses = run_ip(&["address", "show", "dev", &interface, "scope", "global"])?;
+    word_after("inet", addresses)?.split('/').next()?.parse().ok()
+}
+
+fn run_ip(arguments: &[&str]) -> Option<String> {
+    String::from_utf8(Command::new("ip").arg("-4").args(arguments).output().ok()?.stdout).ok()
 }
 
 /// The kubelet then gets all of the machine's addresses for its host name. This static binary loads
@@ -144,8 +161,6 @@ fn choose(of_name: &[IpAddr], of_default_route: Option<IpAddr>) -> Option<IpAddr
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
-
     use tempfile::TempDir;
 
     use super::*;
@@ -198,6 +213,23 @@ mod tests {
             let advice = Settings::of_service(&node).how_to_set_node_ip(WANTED.into());
             assert!(advice.starts_with(verb) && advice.contains(file), "{advice}");
         }
+    }
+
+    #[test]
+    fn the_first_address_of_the_interface_wins_over_the_source_of_the_default_route() {
+        let with_floating_address = |arguments: &[&str]| match arguments {
+            ["route", ..] => Some("default via 192.0.2.1 dev eth0 src 192.0.2.7 metric 100".into()),
+            ["address", "show", "dev", "eth0", ..] => Some(
+                "2: eth0: <UP> mtu 1500
+                    inet 198.51.100.9/32 scope global eth0
+                    inet 192.0.2.7/24 scope global dynamic eth0"
+                    .into(),
+            ),
+            _ => None,
+        };
+        let first = first_address_of_default_interface(with_floating_address);
+        assert_eq!(first, Some([198, 51, 100, 9].into()));
+        assert_eq!(first_address_of_default_interface(|_| None), None);
     }
 
     #[test]
