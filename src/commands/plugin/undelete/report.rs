@@ -65,7 +65,11 @@ fn absence(span: Span, found: &Found) -> String {
         Span::Between(..) if !found.is_cut => {
             "was not deleted in that time, or only as routine".into()
         }
-        Span::Between(..) | Span::Last { .. } => format!(
+        Span::Between(..) => format!(
+            "has no recorded deletion in that time (before {}, the history is missing or incomplete)",
+            found.start
+        ),
+        Span::Last { .. } => format!(
             "has no recorded deletion since {} (before that, the history is missing or incomplete)",
             found.start
         ),
