@@ -105,7 +105,7 @@ start_member() { # node: the static manifest, written in one rename
         {apiVersion: "v1", kind: "Pod",
          metadata: {name: "etcd-by-hand", namespace: "kube-system", labels: {component: "etcd", tier: "control-plane"}},
          spec: {hostNetwork: true, priorityClassName: "system-node-critical", priority: 2000001000, terminationGracePeriodSeconds: 30,
-                containers: [{name: "etcd", image: "etcd.test/etcd:v3.6.16", imagePullPolicy: "IfNotPresent",
+                containers: [{name: "etcd", image: "etcd.test/etcd:v3.6.18", imagePullPolicy: "IfNotPresent",
                   command: ["/usr/local/bin/etcd", "--name=\($name)", "--data-dir=/var/lib/etcd/by-hand/\($name)",
                     "--listen-client-urls=https://\($ip):2379", "--advertise-client-urls=https://\($ip):2379",
                     "--listen-client-http-urls=http://127.0.0.1:2381",

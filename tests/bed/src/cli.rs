@@ -98,6 +98,11 @@ enum Verb {
     },
     /// Build the operator, load its image, kubectl apply -k
     Install,
+    /// On blank machines, after `kubeadm init`: copy the credentials to the host and to kube-proxy
+    TakeCredentials {
+        /// The node on which `kubeadm init` has run
+        node: String,
+    },
     /// Import an image archive into all nodes that are on
     LoadImage {
         /// An OCI or Docker archive
@@ -158,6 +163,9 @@ struct Up {
     /// Create the cluster with kubeadm init and join, and load the operator's image
     #[arg(long, conflicts_with = "api_server_etcd")]
     kubeadm: bool,
+    /// With --kubeadm: only prepare the machines, for `etcd-operator boot` and `kubeadm init`
+    #[arg(long, requires = "kubeadm")]
+    blank: bool,
     /// Do not build the operator, which will come from a package
     #[arg(long)]
     no_build: bool,
@@ -253,6 +261,10 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
             binaries::compile_operator(&layout, bed.options().operator)?;
             bed.install()
         }
+        Verb::TakeCredentials { node } => {
+            let bed = open()?;
+            bed.take_credentials_of_boot(&bed.options().node(node)?)
+        }
         Verb::LoadImage { archive } => open()?.load_image(archive),
         Verb::Handover { etcd_servers } => open()?.handover(etcd_servers),
         Verb::Freeze { name } => open()?.freeze(name),
@@ -280,6 +292,7 @@ fn create_bed(layout: Layout, up: &Up) -> Result<()> {
     let options = Options {
         nodes: up.nodes,
         installer: if up.kubeadm { Installer::Kubeadm } else { Installer::Boot },
+        is_blank: up.blank,
         family: up.family,
         boot_node: up.boot_node.clone(),
         api_server_etcd,
@@ -292,6 +305,10 @@ fn create_bed(layout: Layout, up: &Up) -> Result<()> {
         binaries::compile_operator(&layout, options.operator)?;
     }
     let bed = Bed::up(layout, options)?;
+    if up.blank {
+        let tool = if bed.options().has_etcd_3_5() { "etcd-3.5" } else { "etcd" };
+        bed.load_etcd(tool, &format!("v{}", bed.options().etcd_version()))?;
+    }
     if up.kubeadm && !up.no_build { bed.load_operator() } else { Ok(()) }
 }
 

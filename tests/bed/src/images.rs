@@ -144,17 +144,19 @@ pub fn operator(layout: &Layout) -> Result<()> {
     write(&dir.join("operator.sha256"), sum.split_whitespace().next().unwrap_or_default(), 0o644)
 }
 
-/// Builds an etcd image with this tag in the bed's repository, and returns the archive's path
-/// inside a node.
+/// Builds an etcd image with this tag in the bed's repository and in kubeadm's, and returns the
+/// archive's path inside a node.
 pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     let dir = layout.path("images");
     fs::create_dir_all(&dir).at(&dir)?;
-    let (name, file) = (format!("{ETCD_REPOSITORY}:{tag}"), format!("etcd-{tag}.tar"));
+    let name = format!("{ETCD_REPOSITORY}:{tag}");
+    let in_mirror = format!("{}/etcd:{tag}", crate::kubeadm::release::REPOSITORY);
+    let file = format!("etcd-{tag}.tar");
     // A recovery needs etcdutl, which the builds before 3.6 lack.
     let files =
         ["etcd", "etcdutl"].map(|name| (format!("usr/local/bin/{name}"), programs.join(name)));
     let files = files.into_iter().filter(|(_, program)| program.exists()).collect();
-    let image = Image { names: vec![&name], files, entrypoint: None };
+    let image = Image { names: vec![&name, &in_mirror], files, entrypoint: None };
     build(&image, &dir.join(format!(".etcd-{tag}")), &dir.join(&file))?;
     Ok(Path::new("/run/bed/images").join(file))
 }

@@ -19,6 +19,8 @@ pub const BRIDGE: &str = "etcdbed0";
 pub const HOST_IP: &str = "10.83.0.1";
 /// Port of the API servers after the hand-over.
 pub const API_PORT: u16 = 6443;
+/// The address of every machine's second interface, with [`Uplink::Nat`].
+pub const NAT_ADDRESS: &str = "10.0.2.15";
 /// Port of the temporary API server.
 pub const BOOT_API_PORT: u16 = 16443;
 /// Client port of boot etcd.
@@ -192,6 +194,17 @@ impl Operator {
     }
 }
 
+/// Where the default route of each machine leads.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Uplink {
+    /// To the bridge, which is the machine's only interface.
+    #[default]
+    Bridge,
+    /// To a second interface that has [`NAT_ADDRESS`] on every machine, as under Vagrant.
+    Nat,
+}
+
 /// The options that a bed is created with.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Options {
@@ -215,6 +228,12 @@ pub struct Options {
     /// Whether the machines only have kubeadm, and a scenario creates the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_blank: bool,
+    /// The port of the API servers on blank machines, if it is not [`API_PORT`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bind_port: Option<u16>,
+    /// Where the default route of each machine leads.
+    #[serde(default)]
+    pub uplink: Uplink,
     /// The IP families of nodes, pods and Services.
     #[serde(default)]
     pub family: Family,
@@ -253,6 +272,8 @@ impl Default for Options {
             secrets: Secrets::Plain,
             installer: Installer::Boot,
             is_blank: false,
+            bind_port: None,
+            uplink: Uplink::Bridge,
             family: Family::Ipv4,
             customized: false,
             boot_node: "cp1".into(),
@@ -270,7 +291,7 @@ impl Options {
     /// The version of etcd that matches the API servers' etcd client.
     #[must_use]
     pub fn etcd_version(&self) -> &'static str {
-        if self.has_etcd_3_5() { "3.5.36" } else { "3.6.16" }
+        if self.has_etcd_3_5() { "3.5.36" } else { "3.6.18" }
     }
     /// Whether the etcd version is 3.5, which Kubernetes 1.33 and older need.
     #[must_use]
@@ -285,6 +306,11 @@ impl Options {
     #[must_use]
     pub fn etcd_image(&self) -> String {
         format!("{ETCD_REPOSITORY}:v{}", self.etcd_version())
+    }
+    /// The port of the API servers that stay.
+    #[must_use]
+    pub fn api_port(&self) -> u16 {
+        self.bind_port.unwrap_or(API_PORT)
     }
     /// All nodes of the control plane.
     #[must_use]

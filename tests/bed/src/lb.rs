@@ -48,7 +48,7 @@ fn text(layout: &Layout, options: &Options) -> Result<String> {
     };
     let mut servers = String::new();
     for node in options.all() {
-        servers += &format!("    server {} {}:{API_PORT}\n", node.name, node.ip());
+        servers += &format!("    server {} {}:{}\n", node.name, node.ip(), options.api_port());
     }
     let boot = options.boot()?;
     servers += &format!("    server boot {}:{BOOT_API_PORT}\n", boot.ip());

@@ -47,7 +47,7 @@ pub use bed::{Bed, TestBed};
 pub use error::{Error, Result};
 pub use family::{Family, Network};
 pub use images::digest;
-pub use layout::{ApiServerEtcd, Installer, Layout, Operator, Options, Secrets};
+pub use layout::{ApiServerEtcd, Installer, Layout, Operator, Options, Secrets, Uplink};
 pub use lock::wait_for_lock;
 pub use pki::rfc3339_now as now;
 pub use state::{NodeStatus, State, Status};

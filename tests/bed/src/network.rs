@@ -5,7 +5,7 @@ use std::path::Path;
 use crate::cmd::{run, succeeds};
 use crate::error::Result;
 use crate::family::{Family, Network};
-use crate::layout::{BRIDGE, Node, Options, PREFIX, VETH};
+use crate::layout::{BRIDGE, NAT_ADDRESS, Node, Options, PREFIX, Uplink, VETH};
 
 /// The load balancer's network namespace.
 #[must_use]
@@ -97,8 +97,8 @@ pub fn create_node(options: &Options, node: &Node) -> Result<()> {
     remove_node(node);
     create_namespace(&node.netns(), &node.veth(), node.family, node.number())?;
     let netns = node.netns();
-    let routes = pod_routes(&options.machines(), Some(node));
-    crate::cmd::run_with_input(&["ip", "-n", &netns, "-batch", "-"], routes.as_bytes())?;
+    let commands = pod_routes(&options.machines(), Some(node)) + &uplink_commands(options.uplink);
+    crate::cmd::run_with_input(&["ip", "-n", &netns, "-batch", "-"], commands.as_bytes())?;
     // These sysctls are per network namespace. The second exists only with br_netfilter.
     for network in node.family.networks() {
         let bridged = format!("/proc/sys/net/bridge/bridge-nf-call-{}", network.iptables());
@@ -109,6 +109,17 @@ pub fn create_node(options: &Options, node: &Node) -> Result<()> {
         run(&["nsenter", &format!("--net=/run/netns/{netns}"), "sh", "-c", &sysctls])?;
     }
     Ok(())
+}
+
+/// The second interface leads nowhere: both ends of its cable are in the node.
+fn uplink_commands(uplink: Uplink) -> String {
+    match uplink {
+        Uplink::Bridge => String::new(),
+        Uplink::Nat => format!(
+            "link add nat0 type veth peer name nat1\nlink set nat1 up\nlink set nat0 up\n\
+             address add {NAT_ADDRESS}/24 dev nat0\nroute replace default via 10.0.2.2\n"
+        ),
+    }
 }
 
 /// Updates all routes to the pods of a new or readdressed node.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use crate::cmd::{progress, run};
 use crate::error::{At, Error, Result};
-use crate::layout::{Installer, Layout, Node, Options, RUN, write};
+use crate::layout::{Installer, Layout, Node, Options, RUN, Uplink, write};
 
 /// The delay before an exited service is restarted, as with systemd (kubeadm's kubelet: 10 s).
 const RESTART_AFTER: Duration = Duration::from_secs(1);
@@ -73,6 +73,10 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
 
     write_name_files(options, node, &root)?;
     if options.installer == Installer::Kubeadm {
+        // An administrator sets the kubelet's flags there, and they must outlast a power cut.
+        let defaults = layout.disk(node, "etc/default");
+        fs::create_dir_all(&defaults).at(&defaults)?;
+        bind(defaults, "etc/default", &[])?;
         for (path, script) in crate::kubeadm::SCRIPTS {
             write(&at(path), script, 0o755)?;
         }
@@ -91,8 +95,12 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
 
 /// Writes the node's hostname, hosts and resolv.conf under `root`.
 fn write_name_files(options: &Options, node: &Node, root: &Path) -> Result<()> {
-    let names: String =
-        options.machines().iter().map(|n| format!("{} {}\n", n.ip(), n.name)).collect();
+    let entry = |machine: &Node| match options.uplink {
+        // As on Debian. The kubelet would otherwise take its address from this file.
+        Uplink::Nat if machine == node => format!("127.0.1.1 {}\n", machine.name),
+        Uplink::Nat | Uplink::Bridge => format!("{} {}\n", machine.ip(), machine.name),
+    };
+    let names: String = options.machines().iter().map(entry).collect();
     for (file, text) in [
         ("etc/hostname", format!("{}\n", node.name)),
         ("etc/hosts", format!("127.0.0.1 localhost\n::1 localhost\n{names}")),

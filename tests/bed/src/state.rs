@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 use crate::config::{pretty, read_json};
 use crate::error::{Error, Result};
 use crate::layout::{
-    API_PORT, BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE, Options,
-    RUN, write,
+    BOOT_API_PORT, CLUSTER, Installer, Layout, NAMESPACE, Node, OPERATOR_IMAGE, Options, RUN, write,
 };
 
 /// Kept in `state.json` of the bed's folder.
@@ -52,7 +51,8 @@ impl State {
     /// If the boot node is not a node.
     pub fn api_servers(&self) -> Result<Vec<String>> {
         if self.handed_over {
-            return Ok(self.options.all().iter().map(|n| n.url(API_PORT)).collect());
+            let port = self.options.api_port();
+            return Ok(self.options.all().iter().map(|node| node.url(port)).collect());
         }
         Ok(vec![self.options.boot()?.url(BOOT_API_PORT)])
     }

@@ -23,9 +23,8 @@ impl Fixture {
             .arg(self.boot_endpoint())
             .arg("--size")
             .arg(size.to_string());
-        if self.bed.options().has_etcd_3_5() {
-            command.args(["--etcd-version", self.bed.options().etcd_version()]);
-        }
+        // The default differs between the releases, and the older Kubernetes versions have etcd 3.5.
+        command.args(["--etcd-version", self.bed.options().etcd_version()]);
         command
     }
 

@@ -24,7 +24,7 @@ pub(super) fn node_settings(node: &Node, options: &Options) -> String {
     let init = json!({
         "apiVersion": API_VERSION,
         "kind": "InitConfiguration",
-        "nodeRegistration": registration(node),
+        "nodeRegistration": registration(node, options),
     });
     format!("{:#}\n", for_version(options, init))
 }
@@ -35,8 +35,8 @@ pub(super) fn init(node: &Node, options: &Options, version: &str) -> String {
         "kind": "InitConfiguration",
         "bootstrapTokens": [{ "token": TOKEN }],
         "certificateKey": CERTIFICATE_KEY,
-        "localAPIEndpoint": { "advertiseAddress": node.ip() },
-        "nodeRegistration": registration(node),
+        "localAPIEndpoint": { "advertiseAddress": node.ip(), "bindPort": options.api_port() },
+        "nodeRegistration": registration(node, options),
     });
     let quota = json!({ "name": "quota-backend-bytes", "value": (512 << 20).to_string() });
     let (keys, etcd_arguments) =
@@ -107,7 +107,7 @@ pub(super) fn join(node: &Node, options: &Options) -> String {
             },
         },
         "controlPlane": is_control_plane.then_some(control_plane),
-        "nodeRegistration": registration(node),
+        "nodeRegistration": registration(node, options),
     });
     format!("{:#}\n", for_version(options, join))
 }
@@ -134,15 +134,18 @@ fn for_version(options: &Options, mut config: Value) -> Value {
     config
 }
 
-fn registration(node: &Node) -> Value {
+fn registration(node: &Node, options: &Options) -> Value {
     let zone = format!("topology.kubernetes.io/zone={}", node.zone());
+    let kubelet_flags = [
+        json!({ "name": "node-ip", "value": node.ips().join(",") }),
+        json!({ "name": "node-labels", "value": zone }),
+    ];
+    // The README's commands give a node neither an address nor a zone.
+    let kubelet_flags = if options.is_blank { &[] } else { kubelet_flags.as_slice() };
     json!({
         "criSocket": "unix:///run/containerd/containerd.sock",
         "imagePullPolicy": "Never",
         "ignorePreflightErrors": IGNORED_CHECKS,
-        "kubeletExtraArgs": [
-            { "name": "node-ip", "value": node.ips().join(",") },
-            { "name": "node-labels", "value": zone },
-        ],
+        "kubeletExtraArgs": kubelet_flags,
     })
 }

@@ -68,7 +68,7 @@ impl Bed {
         ] {
             copy(&self.layout.disk(first, of_api_server).join(from), &self.layout.path(to))?;
         }
-        self.options().all().iter().try_for_each(|node| self.authorize_kube_proxy(node))
+        self.options().machines().iter().try_for_each(|node| self.authorize_kube_proxy(node))
     }
 
     /// Runs kubeadm on a node and returns its standard output.

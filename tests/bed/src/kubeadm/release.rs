@@ -6,7 +6,7 @@ use crate::cmd::run;
 use crate::error::{Error, Result};
 
 /// The `imageRepository` of the cluster.
-pub(super) const REPOSITORY: &str = "kube.test";
+pub(crate) const REPOSITORY: &str = "kube.test";
 
 /// The names under which kubeadm looks for the bed's three images.
 #[derive(Debug, Clone)]
