@@ -1,121 +1,79 @@
-//! The operator's main job from end to end: from the package, with default settings, and by the
-//! commands of `docs/installers.md`.
+//! The operator's main job from end to end, on the cluster that the README's commands build: from
+//! the package, with default settings, and with the default backup on throughout.
 
-use std::time::Duration;
+use etcd_operator_bed::layout::Node;
 
-use etcd_operator_bed::layout::{API_PORT, Node};
-use etcd_operator_bed::{bootkube, node};
-
-use crate::support::Fixture;
-use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record_changes};
-use crate::support::objects::{NAMESPACE, get, kubectl, status, wait_ready};
-use crate::support::runbook::Runbook;
-use crate::support::user::{IMAGE, User};
-use crate::support::workload::{ADAPTIVE, assert_unnoticed, under_workload_on};
-
-const LIMIT: Duration = Duration::from_secs(900);
+use crate::kubeadm_pivot::page::{Admin, DEFAULT_ETCD, LIMIT};
+use crate::support::backups::{restore_to_marker, until_nodes_record_changes};
+use crate::support::objects::{kubectl, wait_ready};
+use crate::support::space;
 
 #[test]
 #[ignore = "needs a test bed"]
-fn a_pivoted_cluster_scales_heals_and_restores() {
-    let mut user = User::with_release_files();
-    let nodes = user.fixture.bed.options().all();
-    // The bed has done this for cp1, and the operator will do it for cp3.
-    install_relay(&user, &nodes[1]);
-    user.run(&script(&user.fixture, "Install the operator"));
-    pivot(&user);
-    hand_over(&mut user.fixture, &nodes);
+fn the_readmes_cluster_scales_heals_and_keeps_its_history() {
+    let admin = Admin::with_blank_nodes("", 3, DEFAULT_ETCD);
+    let (fixture, nodes) = (&admin.fixture, admin.fixture.bed.options().all());
+    grow_to_three_members(&admin, &nodes[0]);
+    delete_precious_object(&admin);
 
-    let fixture = &user.fixture;
-    unnoticed(fixture, "scale to 3", None, || drop(user.run(&script(fixture, "Scale"))));
-    assert_eq!(fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
-    fixture.until_service_lists(&["cp1-1", "cp2-1", "cp3-1"]);
-    // The second of the two nodes that record is never cp1.
-    wipe(fixture, &until_nodes_record_changes(fixture, 2)[1]);
+    admin.until_controllers_are_spread();
+    admin.lose(&nodes[0]);
+    admin.bring_back(&nodes[0]);
+    wipe(&admin, &nodes[1]);
+    fixture.power_cut_and_back();
+    fixture.until_api_servers_are_ready();
+
+    admin.unnoticed("scaling to 1", &nodes, || fixture.scale(1, LIMIT));
+    undelete_precious_object(&admin, &nodes[0]);
+    admin.status_without_warning(&nodes[0]);
+    restore_to_marker(fixture, 1, |script| drop(admin.run_with_kubectl(&nodes[0], script)));
+}
+
+fn grow_to_three_members(admin: &Admin, first: &Node) {
+    let join_commands = admin.create_first_node(first);
+    let scale = admin.commands("Scale").remove(0);
+    assert!(!admin.status_without_warning(first).contains(&scale), "no node is free yet");
+    admin.join_others(&join_commands);
+    admin.fixture.until("the status gives the command that scales", LIMIT, || {
+        admin.status_without_warning(first).contains(&scale)
+    });
+    admin.scale_to_three();
+    assert_eq!(admin.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+}
+
+/// After the compaction, only the backup has the object.
+fn delete_precious_object(admin: &Admin) {
+    let fixture = &admin.fixture;
+    kubectl(fixture, &["create", "configmap", "precious", "--from-literal=answer=42"]);
+    kubectl(fixture, &["delete", "configmap", "precious"]);
+    let deleted = space::revision(fixture);
     until_nodes_record_changes(fixture, 2);
-    restore(&user);
-
-    kubectl(fixture, &["delete", "etcdbackup/default", "-n", NAMESPACE]);
-    unnoticed(fixture, "scale to 1", None, || fixture.scale(1, LIMIT));
-    assert_has_backup(fixture);
-    assert!(get(fixture, "etcdbackup", "default").is_null(), "the deleted backup is back");
+    space::compact(fixture, deleted + 1);
 }
 
-/// The commands of a section of the page, with the bed's addresses and images.
-fn script(fixture: &Fixture, heading: &str) -> String {
-    Runbook::of_manual(fixture, "installers.md")
-        .section(heading)
-        .script()
-        .replace("https://10.0.0.1:12379", &fixture.boot_endpoint())
-        .replace(concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION")), IMAGE)
-        .replace("registry.k8s.io/etcd", "etcd.test/etcd")
-        .replace("3.6.16", fixture.bed.options().etcd_version())
+fn undelete_precious_object(admin: &Admin, on: &Node) {
+    admin.run_with_kubectl(on, "kubectl etcd undelete configmap/precious --yes");
+    let answer = ["get", "configmap", "precious", "--output=jsonpath={.data.answer}"];
+    assert_eq!(kubectl(&admin.fixture, &answer), "42");
 }
 
-fn unnoticed(fixture: &Fixture, what: &str, spared: Option<&Node>, act: impl FnOnce()) {
-    assert_unnoticed(what, &fixture.under_workload(spared, ADAPTIVE, act));
-}
-
-fn install_relay(user: &User, on: &Node) {
-    const FOLDER: &str = "var/lib/installer";
-    let folder = user.fixture.bed.layout.disk(on, FOLDER);
-    std::fs::create_dir(&folder).unwrap();
-    user.run(&format!("cp etcd-operator etcd-ca.* '{}'", folder.display()));
-    let commands = script(&user.fixture, "Install the relay");
-    node::exec(on, &["bash", "-ec", &format!("cd /{FOLDER}; PATH=$PWD; {commands}")]).unwrap();
-}
-
-fn pivot(user: &User) {
-    let fixture = &user.fixture;
-    fixture.bed.apply(&bootkube::etcd_service()).unwrap();
-    unnoticed(fixture, "pivot", None, || drop(user.run(&script(fixture, "Request the pivot"))));
-    // bootkube waits for these two.
-    assert_eq!(fixture.cluster()["status"]["phase"], "Running");
-    fixture.until_service_lists(&["cp1-1"]);
-    assert!(get(fixture, "etcdbackup", "default")["spec"]["continuous"].is_object());
-}
-
-/// The client uses the temporary API server until the permanent ones serve, and then those.
-fn hand_over(fixture: &mut Fixture, nodes: &[Node]) {
-    let start = || fixture.bed.start_permanent_control_plane(&[]).unwrap();
-    unnoticed(fixture, "start of the permanent control plane", None, start);
-    let servers = Vec::from_iter(nodes.iter().map(|node| node.url(API_PORT)));
-    let kubeconfig = fixture.bed.layout.kubeconfig();
-    let finish = || fixture.bed.finish_handover().unwrap();
-    assert_unnoticed("handover", &under_workload_on(&kubeconfig, &servers, ADAPTIVE, finish));
-}
-
-fn wipe(fixture: &Fixture, victim: &Node) {
-    unnoticed(fixture, "a wiped member", Some(victim), || {
+/// The operator replaces the member on the same node.
+fn wipe(admin: &Admin, victim: &Node) {
+    let fixture = &admin.fixture;
+    let mut survivors = fixture.bed.options().all();
+    survivors.retain(|node| node != victim);
+    let wiped_member = format!("{}-1", victim.name);
+    admin.unnoticed("a wiped member", &survivors, || {
         fixture.bed.wipe(victim).unwrap();
         fixture.bed.start(std::slice::from_ref(victim)).unwrap();
-        fixture.until("it is replaced", LIMIT, || {
+        fixture.until("the member is replaced", LIMIT, || {
             let members = fixture.members();
-            let is_right = |(name, node): (&String, &str)| {
-                (*name == format!("{node}-1")) != (node == victim.name) && name.starts_with(node)
-            };
-            members.len() == 3 && members.iter().zip(["cp1", "cp2", "cp3"]).all(is_right)
+            let has_successor = members.iter().any(|name| name.starts_with(&victim.name));
+            members.len() == 3 && has_successor && !members.contains(&wiped_member)
         });
         wait_ready(fixture, "kube-etcd", 3, LIMIT);
     });
+    let members = fixture.members();
+    assert!(survivors.iter().all(|node| members.contains(&format!("{}-1", node.name))));
     fixture.until_api_servers_are_ready();
-}
-
-/// A restore undoes writes on purpose, so two markers take the client's place.
-fn restore(user: &User) {
-    let fixture = &user.fixture;
-    create_marker(fixture, "before-the-backup");
-    create_marker(fixture, "after-the-backup");
-    user.run(
-        "revision=$(kubectl -n kube-system get configmap before-the-backup -o jsonpath={.metadata.resourceVersion})
-         kubectl etcd restore default --to $revision --may-lose-writes --timeout 900",
-    );
-    fixture.until("the members have rejoined", LIMIT, || {
-        let status = status(fixture, "etcd", "kube-etcd");
-        status["lineage"] == 2 && status["size"] == 3 && fixture.members().len() == 3
-    });
-    fixture.until_api_servers_are_ready();
-    fixture.wait_converged();
-    fixture.wait_for("Ready", LIMIT);
-    assert_has_backup(fixture);
 }

@@ -2,7 +2,7 @@
 
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT, join_command};
+use super::page::{Admin, DEFAULT_ETCD, LIMIT};
 use crate::support::backups::create_marker;
 use crate::support::objects::{get, wait_ready};
 use crate::support::on_node::OPERATOR;
@@ -37,12 +37,8 @@ fn the_newest_kubeadm_gets_three_members_of_etcd_3_7() {
 /// Returns the command that prepares a further node.
 fn create_three_members(admin: &Admin, nodes: &[Node]) -> String {
     let commands = admin.create_first_node(&nodes[0]);
-    admin.unnoticed("the joins", &nodes[..1], || {
-        nodes[1..].iter().for_each(|node| admin.join(node, &commands));
-    });
-    admin.unnoticed("scaling", nodes, || {
-        admin.run_with_kubectl(&nodes[0], &admin.commands("Scale").join("\n"));
-    });
+    admin.join_others(&commands);
+    admin.scale_to_three();
     assert_eq!(admin.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     for node in nodes {
         let disk = |path: &str| admin.fixture.bed.layout.disk(node, path);
@@ -89,8 +85,8 @@ fn replace_first_node(admin: &Admin, nodes: &[Node], prepare: &str) {
     let (reset, on_another_node) = commands.split_first().unwrap();
     admin.unnoticed("the replacement", others, || {
         admin.run(old, reset);
-        let printed = admin.run_with_kubectl(&others[0], &on_another_node.join("\n"));
-        admin.join(old, &[prepare.to_owned(), join_command(&printed)]);
+        admin.run_with_kubectl(&others[0], &on_another_node.join("\n"));
+        admin.join(old, &[prepare.to_owned(), admin.new_join_command(&others[0])]);
         admin.fixture.until("the member is replaced", LIMIT, || {
             let members = admin.fixture.members();
             members.len() == 3 && members[0] != "cp1-1"

@@ -14,6 +14,7 @@ use crate::support::on_node::{OPERATOR, doctor, recover};
 fn a_retry_a_join_without_a_relay_and_a_reset_of_one_of_two_members_are_cured() {
     let admin = Admin::with_blank_nodes("", 2, DEFAULT_ETCD);
     let [first, second] = &admin.fixture.bed.options().all()[..] else { panic!() };
+    init_without_the_written_file(&admin, first);
     start_afresh(&admin, first);
     let [prepare, join] = admin.create_first_node(first);
     let [boot, ..] = admin.first_commands();
@@ -35,10 +36,26 @@ fn a_retry_a_join_without_a_relay_and_a_reset_of_one_of_two_members_are_cured() 
     assert!(code == 6 && refusal.contains("boot --join"));
 }
 
-/// Follows what `boot` prints after `kubeadm reset`.
+/// kubeadm then runs its own etcd, so the data of boot etcd is not the cluster's.
+fn init_without_the_written_file(admin: &Admin, first: &Node) {
+    let [boot, init, pivot] = admin.first_commands();
+    admin.run(first, &format!("{boot}\n{}", init.replace("kubeadm-boot.yaml", "kubeadm.yaml")));
+    let (code, refusal) = admin.attempt(first, &pivot);
+    assert!(code == 6 && refusal.contains("kubeadm runs its own etcd"));
+    assert!(!admin.run_with_kubectl(first, "kubectl get crds").contains("etcdclusters"));
+    reset_as_boot_advises(admin, first);
+}
+
 fn start_afresh(admin: &Admin, first: &Node) {
     let [boot, init, _] = admin.first_commands();
-    admin.run(first, &format!("{boot}\n{init}\n{boot}\nkubeadm reset --force"));
+    admin.run(first, &format!("{boot}\n{init}\n{boot}"));
+    reset_as_boot_advises(admin, first);
+}
+
+/// Follows what `boot` prints after `kubeadm reset`.
+fn reset_as_boot_advises(admin: &Admin, first: &Node) {
+    let [boot, ..] = admin.first_commands();
+    admin.run(first, "kubeadm reset --force");
     let (code, refusal) = admin.attempt(first, &boot);
     assert_eq!(code, 6);
     admin.run(first, &line_with(&refusal, "kubeadm reset --force"));

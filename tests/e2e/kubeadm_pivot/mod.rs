@@ -1,6 +1,9 @@
 //! A new cluster of kubeadm that pivots, by the commands of `docs/kubeadm-pivot.md`.
 
 mod life;
+pub(crate) mod machine_loss;
 mod mistakes;
-mod page;
+pub(crate) mod page;
 mod rebuilt;
+mod two_interfaces;
+mod worker;

@@ -1,11 +1,13 @@
-//! Runs the page's commands on blank nodes, with the bed's addresses and images.
+//! Runs the page's commands on blank nodes that have the package, with the bed's addresses and its
+//! mirror of images. The README has the same commands.
 
 use std::time::Duration;
 
-use etcd_operator_bed::layout::{API_PORT, ETCD_REPOSITORY, Node, OPERATOR_IMAGE};
+use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::{Installer, Options, node};
 
 use crate::support::runbook::Runbook;
+use crate::support::user::unpack_package;
 use crate::support::workload::{ADAPTIVE, assert_unnoticed, under_workload_on};
 use crate::support::{Fixture, text_of};
 
@@ -13,34 +15,42 @@ pub const LIMIT: Duration = Duration::from_secs(600);
 /// The bed is not a machine of its own, and has no CoreDNS.
 const IGNORED: &str = "--ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem,\
     CoreDNSUnsupportedPlugins,CoreDNSMigration";
+const IMAGE: &str = concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
 const FIRST_NODE: &str = "Create the first node";
 
 /// The name of an etcd in `tests/tools.sh`, and its version.
 type Etcd = (&'static str, &'static str);
-pub const DEFAULT_ETCD: Etcd = ("etcd", "3.6.16");
+pub const DEFAULT_ETCD: Etcd = ("etcd", "3.6.18");
 
 pub struct Admin {
     pub fixture: Fixture,
-    /// The flags of `boot` that name etcd's image.
-    etcd: String,
+    /// What `boot` needs for an etcd other than its default.
+    version_flag: String,
 }
 
 impl Admin {
     /// An empty version of Kubernetes is the bed's default.
-    pub fn with_blank_nodes(kubernetes: &str, nodes: u8, (tool, version): Etcd) -> Self {
-        let fixture = Fixture::up(&Options {
-            nodes,
-            installer: Installer::Kubeadm,
-            is_blank: true,
-            kubernetes: kubernetes.into(),
-            ..Options::default()
-        });
-        fixture.bed.load_operator().unwrap();
-        fixture.bed.load_etcd(tool, &format!("v{version}")).unwrap();
-        Self {
-            fixture,
-            etcd: format!("--etcd-repository {ETCD_REPOSITORY} --etcd-version {version}"),
+    pub fn with_blank_nodes(kubernetes: &str, nodes: u8, etcd: Etcd) -> Self {
+        Self::on_blank(Options { nodes, kubernetes: kubernetes.into(), ..Options::default() }, etcd)
+    }
+
+    /// Like [`Self::with_blank_nodes`], with any machines.
+    pub fn on_blank(machines: Options, (etcd_tool, etcd_version): Etcd) -> Self {
+        let fixture =
+            Fixture::up(&Options { installer: Installer::Kubeadm, is_blank: true, ..machines });
+        let package = tempfile::tempdir().unwrap();
+        unpack_package(&fixture, IMAGE, package.path());
+        for program in ["etcd-operator", "kubectl-etcd"] {
+            let installed = fixture.bed.layout.bin(program);
+            // An earlier scenario may have left a link there.
+            let _ = std::fs::remove_file(&installed);
+            std::fs::copy(package.path().join(program), installed).unwrap();
         }
+        fixture.bed.load_etcd(etcd_tool, &format!("v{etcd_version}")).unwrap();
+        let is_default = etcd_version == DEFAULT_ETCD.1;
+        let version_flag =
+            if is_default { String::new() } else { format!(" --etcd-version {etcd_version}") };
+        Self { fixture, version_flag }
     }
 
     /// Runs a script as root on a node. Returns its exit code and its output.
@@ -73,13 +83,10 @@ impl Admin {
             Runbook::of_manual(&self.fixture, "kubeadm-pivot.md").section(heading).script();
         let endpoint = self.fixture.bed.options().family.api().to_string();
         let for_bed = |line: &str| {
-            let line = line.replace("api.example.com:6443", &endpoint).replace(
-                concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION")),
-                OPERATOR_IMAGE,
-            );
+            let line = line.replace("api.example.com:6443", &endpoint);
             match line.split(" #").next().unwrap().trim() {
                 boot if boot.starts_with("etcd-operator boot --control") => {
-                    format!("{boot} --config /etc/kubernetes/kubeadm.yaml {}", self.etcd)
+                    format!("{boot} --config /etc/kubernetes/kubeadm.yaml{}", self.version_flag)
                 }
                 upgrade if upgrade.starts_with("kubeadm upgrade") => format!("{upgrade} {IGNORED}"),
                 other => other.to_owned(),
@@ -99,10 +106,12 @@ impl Admin {
         self.run(first, &boot);
         let join = join_command(&self.run(first, &init));
         self.fixture.bed.take_credentials_of_boot(first).unwrap();
-        let mut prepare = String::new();
+        let mut printed = String::new();
         self.unnoticed("the pivot", std::slice::from_ref(first), || {
-            prepare = line_with(&self.run(first, &pivot), "etcd-operator boot --join");
+            printed = self.run(first, &pivot);
         });
+        assert!(printed.contains(&self.commands("Scale")[0]), "{printed}");
+        let prepare = line_with(&printed, "etcd-operator boot --join");
         let documented = self.commands("Join the other nodes").remove(0);
         assert!(prepare.starts_with(&documented.replace("10.0.0.1", &first.ip())), "{prepare}");
         [prepare, join]
@@ -115,9 +124,48 @@ impl Admin {
         self.until_api_server_is_ready(node);
     }
 
+    /// Joins the other nodes, while the client uses the first.
+    pub fn join_others(&self, commands: &[String; 2]) {
+        let nodes = self.fixture.bed.options().all();
+        self.unnoticed("the joins", &nodes[..1], || {
+            nodes[1..].iter().for_each(|node| self.join(node, commands));
+        });
+    }
+
+    /// Runs the section "Scale" under the client's workload.
+    pub fn scale_to_three(&self) {
+        let nodes = self.fixture.bed.options().all();
+        self.unnoticed("scaling", &nodes, || {
+            self.run_with_kubectl(&nodes[0], &self.commands("Scale").join("\n"));
+        });
+    }
+
+    /// Runs the section "Add a node" on a node of the cluster. Returns the command that joins.
+    pub fn new_join_command(&self, on: &Node) -> String {
+        join_command(&self.run_with_kubectl(on, &self.commands("Add a node").join("\n")))
+    }
+
+    /// Waits until `kubectl etcd status` is healthy and has no warning, and returns its screen. A
+    /// slow disk is not counted, because that warning is about the machine that runs the bed.
+    pub fn status_without_warning(&self, on: &Node) -> String {
+        let mut screen = String::new();
+        self.fixture.until("the cluster is healthy, without a warning", LIMIT, || {
+            (_, screen) =
+                self.attempt(on, "KUBECONFIG=/etc/kubernetes/admin.conf kubectl etcd status");
+            let mut warnings = screen.lines().filter(|line| line.starts_with("- "));
+            screen.starts_with("kube-system/kube-etcd: Healthy")
+                && warnings.all(|warning| warning.contains("SlowDisk"))
+        });
+        screen
+    }
+
+    pub fn api_server(&self, node: &Node) -> String {
+        node.url(self.fixture.bed.options().api_port())
+    }
+
     pub fn until_api_server_is_ready(&self, node: &Node) {
         let ready =
-            ["get", "--raw=/readyz", "--request-timeout=3s", "--server", &node.url(API_PORT)];
+            ["get", "--raw=/readyz", "--request-timeout=3s", "--server", &self.api_server(node)];
         self.fixture
             .until("the API server is ready", LIMIT, || self.fixture.bed.kubectl(&ready).is_ok());
     }
@@ -130,7 +178,7 @@ impl Admin {
 
     /// Runs `act` under the exactly-once client, which uses the API servers of these nodes.
     pub fn unnoticed(&self, what: &str, nodes: &[Node], act: impl FnOnce()) {
-        let servers = Vec::from_iter(nodes.iter().map(|node| node.url(API_PORT)));
+        let servers = Vec::from_iter(nodes.iter().map(|node| self.api_server(node)));
         let kubeconfig = self.fixture.bed.layout.kubeconfig();
         assert_unnoticed(what, &under_workload_on(&kubeconfig, &servers, ADAPTIVE, act));
     }

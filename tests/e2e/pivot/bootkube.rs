@@ -30,7 +30,7 @@ fn options(nodes: u8) -> Options {
 }
 
 #[test]
-#[ignore = "needs a test bed and bootkube's step; core soak"]
+#[ignore = "needs a test bed and bootkube's step; long"]
 fn the_whole_step_fails_no_request_and_gives_a_cluster_that_scales() {
     // The first member is placed on cp1, so both Services lead from one node to another.
     let mut user = User::on(Fixture::up(&Options { boot_node: "cp2".into(), ..options(3) }));

@@ -11,6 +11,7 @@ mod kubernetes_versions;
 mod old_api_server;
 mod operator_crashes;
 mod operator_upgrade;
+mod other_installer;
 mod power_cut;
 mod preflight;
 mod slow_learner;

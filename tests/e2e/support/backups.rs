@@ -58,6 +58,25 @@ pub fn assert_has_backup(fixture: &Fixture) {
     assert!(names.contains("before-the-backup") && !names.contains("after-the-backup"), "{names}");
 }
 
+/// Restores the moment between two markers from the default backup, and waits for `size` members. A
+/// restore undoes writes on purpose, so the markers take the place of a client. `run` gets a script.
+pub fn restore_to_marker(fixture: &Fixture, size: usize, run: impl FnOnce(&str)) {
+    create_marker(fixture, "before-the-backup");
+    create_marker(fixture, "after-the-backup");
+    run(
+        "revision=$(kubectl -n kube-system get configmap before-the-backup -o jsonpath={.metadata.resourceVersion})
+         kubectl etcd restore default --to $revision --may-lose-writes --timeout 900",
+    );
+    fixture.until("the members have rejoined", LIMIT, || {
+        let status = status(fixture, "etcd", "kube-etcd");
+        status["lineage"] == 2 && status["size"] == size && fixture.members().len() == size
+    });
+    fixture.until_each_api_server_serves();
+    fixture.wait_converged();
+    fixture.wait_for("Ready", LIMIT);
+    assert_has_backup(fixture);
+}
+
 /// Waits until the files of so many nodes can restore the current revision or a later one from the
 /// default backup, and returns those nodes. A copy that has yet to start never gets the current one.
 #[allow(clippy::must_use_candidate, reason = "many callers only need the side effect")]

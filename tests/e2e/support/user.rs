@@ -1,5 +1,6 @@
 //! A user who has only the files of `make dist`.
 
+use std::path::Path;
 use std::process::{Command, Output};
 
 use etcd_operator_bed::binaries;
@@ -27,15 +28,7 @@ impl User {
     /// On another bed, and without the CA.
     pub fn on(fixture: Fixture) -> Self {
         let user = Self { fixture, directory: tempfile::tempdir().unwrap() };
-        let (layout, directory) = (&user.fixture.bed.layout, user.directory.path());
-        let mut dist = Command::new(layout.checkout.join("deploy/dist.sh"));
-        dist.env("DIST_BINARY", binaries::built("etcd-operator").unwrap())
-            .env("DIST_DIR", directory)
-            .env("IMAGE", IMAGE);
-        assert!(dist.status().unwrap().success());
-        let image =
-            user.run("sha256sum --check --quiet SHA256SUMS; tar -xf ./*.tar.gz; ls ./*.oci.tar");
-        user.fixture.bed.load_image(&directory.join(image.trim())).unwrap();
+        unpack_package(&user.fixture, IMAGE, user.directory.path());
         user
     }
 
@@ -85,4 +78,20 @@ impl User {
             ])
             .unwrap()
     }
+}
+
+/// Builds the files of `make dist` in a directory, unpacks the commands there, and loads the image on
+/// the nodes.
+pub fn unpack_package(fixture: &Fixture, image: &str, directory: &Path) {
+    let mut dist = Command::new(fixture.bed.layout.checkout.join("deploy/dist.sh"));
+    dist.env("DIST_BINARY", binaries::built("etcd-operator").unwrap())
+        .env("DIST_DIR", directory)
+        .env("IMAGE", image);
+    assert!(dist.status().unwrap().success());
+    let unpack = "sha256sum --check --quiet SHA256SUMS; tar -xf ./*.tar.gz; ls ./*.oci.tar";
+    let output =
+        Command::new("bash").args(["-ec", unpack]).current_dir(directory).output().unwrap();
+    assert!(output.status.success(), "{}", text_of(&output));
+    let archive = String::from_utf8(output.stdout).unwrap();
+    fixture.bed.load_image(&directory.join(archive.trim())).unwrap();
 }

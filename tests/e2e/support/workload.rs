@@ -98,13 +98,18 @@ impl Fixture {
 
     /// Waits until every API server and every member serves.
     pub fn until_api_servers_are_ready(&self) {
+        self.until_each_api_server_serves();
+        self.until("all members serve", LIMIT, || {
+            self.bed.etcdctl(&self.endpoints().join(","), &["endpoint", "health"]).is_ok()
+        });
+    }
+
+    /// For a cluster in which some nodes have no member.
+    pub fn until_each_api_server_serves(&self) {
         for server in self.bed.state.api_servers().unwrap() {
             let ready = ["get", "--raw=/readyz", "--request-timeout=3s", "--server", &server];
             self.until(&format!("{server} is ready"), LIMIT, || self.bed.kubectl(&ready).is_ok());
         }
-        self.until("all members serve", LIMIT, || {
-            self.bed.etcdctl(&self.endpoints().join(","), &["endpoint", "health"]).is_ok()
-        });
     }
 
     /// The sum of a series of the relays on the nodes, named without the prefix of their metrics.

@@ -8,6 +8,7 @@ mod links;
 pub mod markdown;
 mod modes;
 mod monitoring;
+mod new_cluster;
 mod reference;
 mod runbooks;
 
