@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
-# Builds the package, installs it on a real control plane, pivots by bootkube's request, scales, heals and restores. Removes the bed at the
-# end, also after Ctrl-C; KEEP=1 leaves it. The output of the builds and of the bed goes to target/demo.log.
-# usage: demo.sh [kubeadm]   With kubeadm, that creates the control plane, whose etcd is adopted and released.
+# Builds the package, and creates a cluster with the README's commands. Then it breaks that cluster, scales it in, and undoes a deletion.
+# Removes the bed at the end, also after Ctrl-C; KEEP=1 leaves it. The output of the builds, the bed and kubeadm goes to target/demo.log.
+# usage: demo.sh [kubeadm]   With kubeadm, the cluster has kubeadm's own etcd, which is adopted and released.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 built=${CARGO_TARGET_DIR:?run this through make demo}/$(uname -m)-unknown-linux-gnu/debug
 bed=$built/bed
 log=target/demo.log
 package=$PWD/target/demo
-image=etcd-operator.test/etcd-operator:demo
+image=localhost/etcd-operator:v$(sed -n '/^version = /{s/.*"\(.*\)"/\1/p;q}' Cargo.toml)
 has_bed=''
 # shellcheck source=tests/environment.sh
 . tests/environment.sh
@@ -76,6 +76,8 @@ make_package() {
 start_bed() {
     "$bed" up --no-build "$@"
     "$bed" load-image "$package"/*.oci.tar
+    # The nodes see this directory as /usr/local/bin.
+    cp --remove-destination "$package"/{etcd-operator,kubectl-etcd} target/bed/bin/
 }
 
 described() { jq -r "$1" target/bed/bed.json; }
@@ -85,13 +87,16 @@ leader() { status '.memberStates[] | select(.leader) | .node'; }
 # usage: until_ready SIZE [CONDITION]   CONDITION is an expression of jq on the status.
 until_ready() { eventually status ".size == $1 and any(.conditions[]; .type == \"Ready\" and .status == \"True\") and ${2:-true}"; }
 
-# usage: under_load SPARED_NODE FUNCTION [ARGUMENT...]   Sends requests to the other API servers meanwhile, and prints how many failed.
+nodes() { described '.nodes[].name'; }
+nodes_without() { nodes | grep -vx -- "$1"; }
+
+# usage: under_load NODES FUNCTION [ARGUMENT...]   Sends requests to the API servers of these nodes meanwhile, and fails if a request fails.
 under_load() {
     local servers
-    servers=$(described "[.nodes, .api.servers] | transpose | map(select(.[0].name != \"$1\")[1] | values) | join(\",\")")
-    # Without relays, some requests fail when a node does.
-    "$built/workload" --server "$servers" --rate 30 --max-in-flight 4 --after 3 -- bash -euo pipefail -c "$(declare -f; declare -p bed log); ${*:2}" ||
-        { [ $? = 1 ] && [ "${API_SERVER_ETCD:?}" != relay ]; }
+    servers=$(jq -r --arg nodes "$1" \
+        '[.nodes, .api.servers] | transpose | map(select(.[0].name | IN($nodes | splits("\n")))[1]) | join(",")' target/bed/bed.json)
+    "$built/workload" --server "$servers" --rate 30 --max-in-flight 4 --after 3 -- \
+        bash -euo pipefail -c "$(declare -f; declare -p bed log image package); $(printf '%q ' "${@:2}")"
 }
 
 cut_node() { "$bed" power-cut "$1" >> "$log" 2>&1; }
@@ -100,22 +105,58 @@ cut_leader() {
     local node
     node=$(leader)
     echo "Cutting the power of $node, which leads etcd, under requests to the other API servers ..."
-    under_load "$node" cut_node "$node"
+    under_load "$(nodes_without "$node")" cut_node "$node"
+}
+
+until_api_servers_are_ready() {
+    local server
+    for server in $(described '.api.servers[]'); do eventually kubectl get --raw=/readyz --server "$server"; done
 }
 
 power_cut() {
     "$bed" power-cut --all
     "$bed" start --all --wait
-    for server in $(described '.api.servers[]'); do eventually kubectl get --raw=/readyz --server "$server"; done
+    until_api_servers_are_ready
     # The API answers before its caches are filled and a controller leads again.
     eventually kubectl etcd status
 }
 
-pivot() {
-    jq --slurpfile bed target/bed/bed.json '.spec.version = $bed[0].etcdVersion | .spec.selfHosted.bootMemberClientEndpoint = $bed[0].boot.clientEndpoint' \
-        tests/fixtures/bootkube.json > target/demo/bootkube.json
-    show kubectl create -f target/demo/bootkube.json
-    show kubectl -n kube-system wait etcd/kube-etcd --for=condition=PivotComplete --timeout=15m
+# usage: on NODE COMMAND [FLAG...]   Shows a command of the README, and runs it as root on a node. Only the bed needs the further flags.
+on() {
+    printf '\n%s# %s\n' "$1" "$2"
+    "$bed" exec "$1" -- env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/run/blank bash -c "${*:2}" > "$package/output" 2>&1 ||
+        { cat "$package/output"; return 1; }
+    # kubeadm prints more than a screen.
+    case $2 in
+        kubeadm*) cat "$package/output" >> "$log" ;;
+        *) cat "$package/output" ;;
+    esac
+}
+
+# usage: printed PATTERN   The first line of the last command's output that matches, with its continuation lines.
+printed() { sed -z 's/\\\n//g' "$package/output" | grep -m 1 -oE -- "$1.*" | tr -s ' \t' ' '; }
+
+# usage: join_node NODE PREPARE_COMMAND JOIN_COMMAND
+join_node() {
+    on "$1" "$2"
+    on "$1" "$3" --ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem \
+        --apiserver-advertise-address "$(described ".nodes[] | select(.name == \"$1\") | .ip")"
+}
+
+# usage: create_cluster FIRST_NODE
+create_cluster() {
+    local endpoint prepare join node
+    endpoint=$(described '.api.loadBalancer | ltrimstr("https://")')
+    # That file has the bed's mirror of images, and the settings of a kubelet that has no machine of its own.
+    on "$1" "etcd-operator boot --control-plane-endpoint $endpoint" --config /etc/kubernetes/kubeadm.yaml --etcd-version "$(described .etcdVersion)"
+    on "$1" "kubeadm init --config /etc/kubernetes/kubeadm-boot.yaml --upload-certs"
+    join=$(printed 'kubeadm join .*--control-plane')
+    "$bed" take-credentials "$1"
+    printf '\nFrom here on a client writes, and checks that no request fails and that each write is applied exactly once.\n'
+    under_load "$1" on "$1" "etcd-operator pivot --image $image --size 1"
+    prepare=$(printed 'etcd-operator boot --join')
+    for node in $(nodes_without "$1"); do under_load "$1" join_node "$node" "$prepare" "$join"; done
+    until_api_servers_are_ready
 }
 
 scale() {
@@ -123,48 +164,57 @@ scale() {
     until_ready "$1"
 }
 
+delete_precious() {
+    eventually bash -c 'kubectl etcd backups | grep "to now"'
+    show kubectl create configmap precious --from-literal=answer=42
+    show kubectl delete configmap precious
+}
+
+# usage: lose NODE SIZE
+lose() {
+    printf '\nCutting the power of %s, the first node ...\n' "$1"
+    cut_node "$1"
+    eventually status "any(.memberStates[]; .node == \"$1\" and (.healthy | not))"
+    show kubectl etcd members
+    printf '\nStarting %s again ...\n' "$1"
+    "$bed" start "$1" >> "$log" 2>&1
+    until_ready "$2"
+}
+
 # usage: wipe NODE SIZE
 wipe() {
     local id
     id=$(status ".memberStates[] | select(.node == \"$1\") | .id")
-    printf '\nCutting the power of %s, which leads etcd, and wiping its disk. The operator replaces the member ...\n' "$1"
+    printf "\nCutting the power of %s, and wiping etcd's disk. The operator replaces the member ...\n" "$1"
     { "$bed" wipe "$1" && "$bed" start "$1"; } >> "$log" 2>&1
     until_ready "$2" "all(.memberStates[]; .id != \"$id\")"
+    show kubectl etcd members
 }
 
-restore() {
-    local revision
-    show kubectl create configmap precious --from-literal=answer=42
-    revision=$(kubectl get configmap precious -o 'jsonpath={.metadata.resourceVersion}')
-    show kubectl delete configmap precious
-    show kubectl etcd restore default --to "$revision" --may-lose-writes
-    step "Waiting for the members" until_ready "$1" '.lineage == 2'
-    show kubectl get configmap precious
-}
+# The warning of a slow disk is about this machine, and may never end.
+has_no_warning() { kubectl etcd status -o json | jq -e 'all(.notices[]; .reason == "SlowDisk")'; }
 
 journey() {
-    local size=${SIZE:-3} node
-    step "Starting ${BED_NODES:-3} nodes and a temporary control plane on one boot etcd" start_bed --api-server-etcd "${API_SERVER_ETCD:?}"
-    show etcd-operator install --image "$image" --etcd-repository etcd.test/etcd \
-        --ca-cert target/bed/pki/etcd-ca.crt --ca-key target/bed/pki/etcd-ca.key
-    printf '\nA client now writes during the pivot, the scaling and the healing, and checks that each write is applied exactly once.\n'
-    under_load - pivot
-    # API servers without a relay list only the members that exist at the handover.
-    [ "$API_SERVER_ETCD" = relay ] || scale "$size"
-    echo
-    step "Replacing the temporary control plane by one on each node" "$bed" handover
-    under_load - scale "$size"
+    local size=${SIZE:-3} first=${BOOT_NODE:-cp1} victim
+    [ "${API_SERVER_ETCD:-relay}" = relay ] || echo "BED_RELAY=off has no effect here: etcd-operator boot always sets up the relay."
+    step "Starting ${BED_NODES:-3} blank machines with kubeadm and the package" start_bed --kubeadm --blank
+    create_cluster "$first"
+    under_load "$(nodes)" scale "$size"
     show kubectl etcd members
+    delete_precious
     if [ "$size" -ge 3 ]; then
-        node=$(leader)
-        under_load "$node" wipe "$node" "$size"
-        show kubectl etcd members
+        under_load "$(nodes_without "$first")" lose "$first" "$size"
+        until_api_servers_are_ready
+        victim=$(status "first(.memberStates[].node | select(. != \"$first\"))")
+        under_load "$(nodes_without "$victim")" wipe "$victim" "$size"
     fi
-    restore "$size"
     echo
     step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
     # A bed that stays up keeps the size that was asked for.
-    [ "${KEEP:-}" = 1 ] || under_load - scale 1
+    [ "${KEEP:-}" = 1 ] || under_load "$(nodes)" scale 1
+    show kubectl etcd undelete configmap/precious --yes
+    show kubectl get configmap precious
+    eventually has_no_warning
     show kubectl etcd status
 }
 
