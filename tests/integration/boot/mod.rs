@@ -249,3 +249,20 @@ fn the_clusters_own_ca_is_taken_with_a_warning() {
     assert!(!disk.boot(&[ADDRESS, "--dry-run", "--ca-cert", &other], 0, "").contains(warning));
     disk.boot(&[ADDRESS, "--ca-cert", &cert, "--ca-key", &key], 0, warning);
 }
+
+#[test]
+fn pivot_names_an_endpoint_that_does_not_respond() {
+    let server = format!("https://127.0.0.1:{}", etcd_operator_test_etcd::ports::port());
+    let kubeconfig = json!({
+        "clusters": [{"name": "new", "cluster": {"server": server, "insecure-skip-tls-verify": true}}],
+        "contexts": [{"name": "new", "context": {"cluster": "new"}}],
+        "current-context": "new",
+    });
+    let disk = Disk::new();
+    let mut pivot = operator();
+    pivot.arg("pivot").env("KUBECONFIG", disk.write("admin.conf", &kubeconfig.to_string()));
+    let output = pivot.env("https_proxy", &server).output().unwrap();
+    let printed = text(&output);
+    assert_eq!(output.status.code(), Some(1), "{printed}");
+    assert!(printed.contains(&server) && printed.contains("NO_PROXY"), "{printed}");
+}

@@ -4,7 +4,9 @@ use std::path::Path;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_client::ApiServers;
 use etcd_operator_client::installation::kubeadm::KubeadmEtcd;
+use etcd_operator_command::api_error::{describe, is_certificate_mismatch};
 use etcd_operator_command::links::KUBEADM_PIVOT;
 use etcd_operator_node::boot;
 use etcd_operator_node::kubeadm::{self, Manifest};
@@ -42,7 +44,11 @@ pub(super) fn api_server_uses_boot_etcd(static_pods: &Path) -> Result<(), PivotE
 }
 
 /// Names all flags that a first pivot lacks.
-pub(super) async fn has_needed_flags(client: &Client, args: &PivotArgs) -> Result<(), PivotError> {
+pub(super) async fn has_needed_flags(
+    servers: &ApiServers,
+    args: &PivotArgs,
+) -> Result<(), PivotError> {
+    let client = &servers.client();
     let clusters = Api::<EtcdCluster>::namespaced(client.clone(), &args.namespace);
     let has_crds = match retried(|| clusters.get(&args.name)).await {
         // The flags are compared with the EtcdCluster instead.
@@ -51,7 +57,9 @@ pub(super) async fn has_needed_flags(client: &Client, args: &PivotArgs) -> Resul
         Err(kube::Error::Api(status)) if status.code == 404 => {
             status.details.is_some_and(|details| !details.name.is_empty())
         }
-        Err(error) => return Err(api_error(error)),
+        Err(error @ kube::Error::Api(_)) => return Err(api_error(error)),
+        Err(error) if is_certificate_mismatch(&error) => return Err(api_error(error)),
+        Err(error) => return Err(no_response(&error, &servers.current())),
     };
     let mut problems = Vec::new();
     if !has_crds && args.image.is_none() {
@@ -59,6 +67,21 @@ pub(super) async fn has_needed_flags(client: &Client, args: &PivotArgs) -> Resul
     }
     problems.extend(too_few_nodes(client, args).await);
     if problems.is_empty() { Ok(()) } else { Err(PivotError::Refused(problems.join(". Also, "))) }
+}
+
+/// In a new cluster, the API server often runs before the way to it works.
+fn no_response(error: &kube::Error, server: &str) -> PivotError {
+    let has_proxy = ["HTTPS_PROXY", "https_proxy"]
+        .into_iter()
+        .any(|name| std::env::var_os(name).is_some_and(|proxy| !proxy.is_empty()));
+    let about_proxy =
+        if has_proxy { " HTTPS_PROXY is set, so check that NO_PROXY has that host." } else { "" };
+    PivotError::Api(format!(
+        "no response from {server}: {}.{about_proxy} Check that the name, the load balancer or the \
+         virtual IP leads to a running API server. If the API server does not run, `etcd-operator \
+         doctor` on its node looks for the cause",
+        describe(error)
+    ))
 }
 
 /// After `boot`, the other nodes join only after the pivot, which would wait for them for ever. With

@@ -82,7 +82,7 @@ async fn run(mut args: PivotArgs) -> Result<Outcome, PivotError> {
     let stopper = program.transpose()?.map(|program| BootStopper::new(Arc::new(program)));
     let servers = args.connect().await?;
     if !args.abort {
-        checks::has_needed_flags(&servers.client(), &args).await?;
+        checks::has_needed_flags(&servers, &args).await?;
     }
     if let Some(image) = &args.image {
         first_node::install_operator(&servers, &args, image, local.as_ref()).await?;
