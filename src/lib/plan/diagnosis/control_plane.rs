@@ -44,10 +44,11 @@ fn cannot_connect(flag: &str, error: &str) -> Finding {
 fn no_relay(url: &str) -> Finding {
     let evidence = format!(
         "this machine's API server uses the relay at {url}, which is not installed; `kubeadm join` \
-         waits for it"
+         or `kubeadm init` waits for it"
     );
-    let next =
-        "run `etcd-operator boot --join IP` here, with the address of a node that has a member";
+    let next = "run `etcd-operator boot --join IP` here, with the address of a node that has a \
+                member. If this is the first node of a new cluster, run `kubeadm reset` instead, then \
+                `etcd-operator boot`, and then `kubeadm init` again";
     Finding::new(Problem::ApiServerCannotConnect, Critical, evidence, next)
 }
 
