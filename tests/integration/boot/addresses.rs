@@ -131,7 +131,8 @@ fn a_join_names_a_dead_member_and_the_address_that_the_kubelet_must_report() {
         let (code, refusal) = boot_on_node(&disk, "--join=192.0.2.1");
         assert!(code == 6 && refusal.contains("Name another member"), "{refusal}");
 
-        let _members = TcpListener::bind("0.0.0.0:2379").unwrap();
+        let listen = |ip: &str| TcpListener::bind((ip, 2379)).unwrap();
+        let _members = ["192.0.2.1", "198.51.100.1"].map(listen);
         let join = |member: &str| {
             let (code, printed) = boot_on_node(&disk, &format!("--join={member}"));
             assert_eq!(code, 0, "{printed}");
@@ -143,5 +144,34 @@ fn a_join_names_a_dead_member_and_the_address_that_the_kubelet_must_report() {
         assert!(printed.lines().any(|line| line.trim() == cure), "{printed}");
         disk.write("etc/default/kubelet", "KUBELET_EXTRA_ARGS=--node-ip=192.0.2.2");
         assert!(!join("192.0.2.1").contains("Warning"));
+
+        let _other_etcd = listen("127.0.0.1");
+        assert!(join("192.0.2.1").contains("Warning: port 2379 is in use"));
+    });
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_virtual_ip_as_the_nodes_address_is_named_but_an_endpoint_at_the_node_itself_is_not() {
+    with_two_interfaces(|| {
+        let virtual_ip = "ip link add lan type veth; ip link set lan up
+                          ip address add 10.1.0.5/24 dev lan; ip address add 10.1.0.100/32 dev lan";
+        assert!(Command::new("sh").args(["-ec", virtual_ip]).status().unwrap().success());
+        for (endpoint, address, has_warning) in [
+            ("10.1.0.100:8443", "10.1.0.100", true),
+            ("api.test", "10.1.0.100", true),
+            ("api.test", "10.1.0.5", false),
+            ("10.1.0.5", "10.1.0.5", false),
+        ] {
+            let disk = Disk::new();
+            disk.write("etc/hosts", "127.0.1.1 cp\n10.1.0.100 api.test\n");
+            let flags = format!(
+                "--dry-run --control-plane-endpoint={endpoint} --apiserver-advertise-address={address}"
+            );
+            let (code, printed) = boot_on_node(&disk, &flags);
+            assert_eq!(code, 0, "{printed}");
+            let names_cure = printed.contains("again with --apiserver-advertise-address=10.1.0.5");
+            assert_eq!(names_cure, has_warning, "{flags}: {printed}");
+        }
     });
 }

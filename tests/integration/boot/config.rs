@@ -80,6 +80,8 @@ fn kubeadm_accepts_its_own_defaults_with_the_settings_of_boot() {
         "--pod-network-cidr=10.244.0.0/16",
         "--apiserver-cert-extra-sans=a.test,b.test",
         "--cri-socket=unix:///run/crio/crio.sock",
+        "--apiserver-bind-port=6444",
+        "--service-dns-domain=own.test",
     ];
     assert!(disk.boot(&flags, 0, "mirror.test/k8s/etcd:v").contains("etcd.local.dataDir"));
 
@@ -91,6 +93,8 @@ fn kubeadm_accepts_its_own_defaults_with_the_settings_of_boot() {
     assert_eq!(cluster["networking"]["podSubnet"], "10.244.0.0/16");
     assert_eq!(cluster["apiServer"]["certSANs"], json!(["a.test", "b.test"]));
     assert_eq!(init["nodeRegistration"]["criSocket"], "unix:///run/crio/crio.sock");
+    assert_eq!(init["localAPIEndpoint"]["bindPort"], 6444);
+    assert_eq!(cluster["networking"]["dnsDomain"], "own.test");
     assert_eq!(proxy["kind"], "KubeProxyConfiguration");
     assert!(disk.path("etc/kubernetes/ssl/etcd/ca.key").exists());
 }
@@ -165,4 +169,32 @@ fn the_printed_steps_give_etcds_ca_the_validity_of_the_configuration() {
     assert!(!disk.boot(&[ADDRESS, "--config", &own], 0, "").contains("has no effect"));
     let valid = validity(&fs::read_to_string(disk.path(CA)).unwrap()).unwrap();
     assert_eq!((valid.end - valid.start) / YEAR, 100);
+}
+
+#[test]
+fn the_first_nodes_address_in_the_flags_of_all_api_servers_gets_a_warning() {
+    let disk = Disk::new();
+    for (flag, value, has_warning) in [
+        ("advertise-address", "192.0.2.1", true),
+        ("bind-address", "192.0.2.1", true),
+        ("bind-address", "0.0.0.0", false),
+    ] {
+        let fields = format!("apiServer: {{extraArgs: [{{name: {flag}, value: {value}}}]}}");
+        let file = disk.write("own.yaml", &document("Cluster", &fields));
+        let printed = disk.boot(&[ADDRESS, "--dry-run", "--config", &file], 0, "");
+        let warning = format!("{flag} in apiServer.extraArgs");
+        assert_eq!(printed.contains(&warning), has_warning, "{printed}");
+    }
+}
+
+#[test]
+fn a_flag_of_kubeadm_that_boot_does_not_take_is_refused_with_its_right_place() {
+    let disk = Disk::new();
+    for (flags, place) in [
+        (&["--upload-certs", ADDRESS][..], "to `kubeadm init`"),
+        (&[ADDRESS, "--ignore-preflight-errors=Swap"], "to `kubeadm init`"),
+        (&[ADDRESS, "--token-ttl", "0"], "bootstrapTokens"),
+    ] {
+        disk.changes_nothing(flags, 2, place);
+    }
 }

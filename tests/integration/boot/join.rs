@@ -2,11 +2,12 @@
 
 use std::fs;
 use std::net::TcpListener;
+use std::path::Path;
 
 use etcd_operator_test_etcd::ports;
 use serde_json::json;
 
-use super::{Disk, OWN, RELAY};
+use super::{ADDRESS, Disk, OWN, RELAY};
 use crate::doctor::harness::doctor;
 
 const API_SERVER: &str = "etc/kubernetes/manifests/kube-apiserver.yaml";
@@ -39,9 +40,11 @@ fn a_node_that_joins_again_can_correct_its_image() {
 fn doctor_names_the_relay_for_which_a_join_waits() {
     let disk = Disk::new();
     write_api_server(&disk, ports::port(), &format!("/{OWN}/api-server/client.crt"));
-    doctor(disk.0.path(), &[], &[])
-        .has(&["ApiServerCannotConnect"])
-        .says(&["which is not installed", "etcd-operator boot --join"]);
+    doctor(disk.0.path(), &[], &[]).has(&["ApiServerCannotConnect"]).says(&[
+        "which is not installed",
+        "etcd-operator boot --join",
+        "`kubeadm reset`",
+    ]);
 
     disk.boot(&["--join=192.0.2.1,2001:db8::1"], 0, "kubeadm join");
     let relay = fs::read_to_string(disk.path(OWN).join("relay.json")).unwrap();
@@ -81,4 +84,13 @@ fn doctor_blames_the_relay_or_the_members_on_a_node_without_a_member() {
         disk.write(&format!("{OWN}/relay-state.json"), &state.to_string());
         assert_doctor_says("reaches no member at https://192.0.2.3:2379");
     }
+}
+
+#[test]
+fn a_join_names_the_directory_that_kubeadm_expects_among_copied_certificates() {
+    let first = Disk::new();
+    first.boot(&[ADDRESS], 0, "");
+    let certificate = first.config()[1]["etcd"]["external"]["certFile"].clone();
+    let dir = Path::new(certificate.as_str().unwrap()).parent().unwrap();
+    Disk::new().boot(&["--join=192.0.2.1"], 0, &format!("copy the directory {} ", dir.display()));
 }

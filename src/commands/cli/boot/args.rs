@@ -1,9 +1,11 @@
 //! The flags of `boot`.
 
 use std::net::{IpAddr, SocketAddr};
+use std::num::NonZeroU16;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::builder::UnknownArgumentValueParser;
+use clap::{Arg, Args};
 use etcd_operator_api::cluster::{DEFAULT_REPOSITORY, DEFAULT_VERSION};
 use etcd_operator_types::{EtcdVersion, MinorVersion, Ports, url};
 
@@ -21,6 +23,7 @@ const OLDEST_MINOR: MinorVersion = MinorVersion(3, 5);
 /// On each further control-plane node, run it with --join before `kubeadm join`. A worker needs
 /// neither.
 #[derive(Args)]
+#[command(args = other_flags_of_kubeadm())]
 #[command(after_long_help = "Exit codes:
   0  The node is prepared, or already belongs to a cluster
   1  A file could not be written
@@ -33,7 +36,7 @@ pub struct BootArgs {
     #[arg(conflicts_with_all = [
         "control_plane_endpoint", "apiserver_advertise_address", "pod_network_cidr", "service_cidr",
         "config", "ca_cert", "kubernetes_version", "cri_socket",
-        "apiserver_cert_extra_sans",
+        "apiserver_cert_extra_sans", "apiserver_bind_port", "service_dns_domain",
     ])]
     pub(super) join: Vec<String>,
     /// Repository of etcd's image, without a tag [default: below kubeadm's imageRepository, or
@@ -61,8 +64,8 @@ pub struct BootArgs {
     #[arg(long, value_name = "CIDR", help_heading = FIRST_NODE)]
     pub(super) service_cidr: Option<String>,
     /// Your own configuration for `kubeadm init`. It is not changed, and a copy gets etcd's settings.
-    /// kubeadm's --kubernetes-version, --image-repository, --cri-socket and --apiserver-cert-extra-sans
-    /// work too
+    /// kubeadm's --kubernetes-version, --image-repository, --cri-socket, --apiserver-bind-port,
+    /// --apiserver-cert-extra-sans and --service-dns-domain work too
     #[arg(long, value_name = "FILE", help_heading = FIRST_NODE)]
     pub(super) config: Option<PathBuf>,
     #[arg(long, hide = true)]
@@ -71,6 +74,10 @@ pub struct BootArgs {
     pub(super) image_repository: Option<String>,
     #[arg(long, hide = true)]
     pub(super) cri_socket: Option<String>,
+    #[arg(long, hide = true, value_name = "PORT")]
+    pub(super) apiserver_bind_port: Option<NonZeroU16>,
+    #[arg(long, hide = true)]
+    pub(super) service_dns_domain: Option<String>,
     #[arg(long, hide = true, value_delimiter = ',')]
     pub(super) apiserver_cert_extra_sans: Vec<String>,
     /// Certificate of an existing CA for etcd, PEM or DER [default: etcd/ca.crt in kubeadm's
@@ -96,6 +103,28 @@ impl BootArgs {
     pub(super) fn is_on_own_node(&self) -> bool {
         self.node.host_root.is_none()
     }
+}
+
+/// The flags of `kubeadm init` that `boot` refuses, each with its right place. kubeadm takes only a
+/// few flags beside `--config`.
+fn other_flags_of_kubeadm() -> Vec<Arg> {
+    let refused = |name: &'static str, advice: String| {
+        let flag = Arg::new(name).long(name).hide(true).value_name("VALUE");
+        let parser = UnknownArgumentValueParser::suggest(advice);
+        flag.num_args(0..=1).default_missing_value("true").value_parser(parser)
+    };
+    let for_kubeadm = ["upload-certs", "ignore-preflight-errors", "skip-phases"]
+        .map(|name| refused(name, "pass this flag to `kubeadm init`, after this command".into()));
+    let for_file = [
+        ("cert-dir", "certificatesDir in the ClusterConfiguration"),
+        ("feature-gates", "featureGates in the ClusterConfiguration"),
+        ("certificate-key", "certificateKey in the InitConfiguration"),
+        ("patches", "patches.directory in the InitConfiguration"),
+        ("token", "bootstrapTokens in the InitConfiguration"),
+        ("token-ttl", "bootstrapTokens in the InitConfiguration"),
+    ]
+    .map(|(name, field)| refused(name, format!("set {field} of a file for --config instead")));
+    for_kubeadm.into_iter().chain(for_file).collect()
 }
 
 /// Takes a member's address, alone or with its port, as `kubectl etcd status` shows it.

@@ -82,7 +82,7 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         traces::check_ports_are_free(ip)?;
         check_no_cluster_responds(&config).await?;
     }
-    let warnings = warnings::all(relay, &config, found_ca.as_ref());
+    let warnings = warnings::all(args, relay, &config, ip, found_ca.as_ref());
     let client_pki = relay.args.node_paths(&args.node.cluster).api_server_pki();
     let node_ip = addresses.needs_node_ip.then_some(ip);
     let config = config.with_relay(addresses.api_server, node_ip, &relay.url()?, &client_pki)?;
@@ -228,6 +228,11 @@ fn report_files(args: &BootArgs, relay: &NodeRelay<'_>, files: &[NewFile], etcd:
 fn report_next_steps(relay: &NodeRelay<'_>, config: &Config, client_pki: &Path) -> Result<()> {
     say!("Next:\n  kubeadm init --config {} --upload-certs", boot::KUBEADM_CONFIG);
     say!("  etcd-operator pivot --image IMAGE --size 1");
+    say!("`kubeadm reset` removes boot etcd, so run `etcd-operator boot` again after a reset.");
+    say!(
+        "With --config, kubeadm refuses flags such as --apiserver-bind-port and --pod-network-cidr. \
+         Run `etcd-operator boot` again with those flags instead."
+    );
     if !config.ignores_all_checks() {
         say!(
             "That file ignores kubeadm's check {VERSION_CHECK}, so kubeadm refuses \

@@ -3,6 +3,7 @@
 //!
 //! The relay gets no certificate here. It starts with the API server's, which `kubeadm join` downloads.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use etcd_operator_command::output::{errln, say};
 use etcd_operator_doctor::is_rejection;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::boot;
+use etcd_operator_node::contract::StaticPod;
 use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_tls::client_config;
 use etcd_operator_types::{Ports, url};
@@ -61,13 +63,15 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         let earlier = Manifest::read(&manifest).ok().flatten();
         create_dir(&relay.args.static_pods())?;
         relay.install_anew(args.join.clone(), &image)?;
-        report(&manifest, &image, earlier.as_ref().map(Manifest::image));
+        let client_pki = relay.args.node_paths(&args.node.cluster).api_server_pki();
+        report(&manifest, &image, earlier.as_ref().map(Manifest::image), &client_pki);
     }
+    warn_of_taken_port(args, relay);
     warn_of_other_interface(args, relay);
     Ok(())
 }
 
-fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
+fn report(manifest: &Path, image: &str, earlier_image: Option<&str>, client_pki: &Path) {
     say!("Wrote {} and the relay's files.", manifest.display());
     say!(
         "The relay's image is {image}. If this node cannot get that image, the join waits: run this \
@@ -83,7 +87,10 @@ fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
     say!(
         "Next:\n  kubeadm join ... --control-plane --certificate-key ...\n\
          The certificate key expires two hours after `kubeadm init`. For a new key, see {ADD_A_NODE}.\n\
+         If you copy the certificates by hand instead, also copy the directory {} from a \
+         control-plane node.\n\
          A worker needs no relay. If this node is to be a worker, delete {}.",
+        client_pki.display(),
         manifest.display()
     );
 }
@@ -102,12 +109,29 @@ fn check_is_no_worker(relay: &NodeRelay<'_>) -> Result<()> {
     )))
 }
 
+/// kubeadm checks etcd's ports only for its own etcd. This is no refusal, because the join needs only
+/// the relay.
+fn warn_of_taken_port(args: &BootArgs, relay: &NodeRelay<'_>) {
+    let own_member = relay.args.static_pods().join(StaticPod::Member.file_name(&args.node.cluster));
+    if let Some((_, source)) = route_to_member(args)
+        && !own_member.exists()
+        && let Some(why) = traces::taken_port(source, &[])
+    {
+        errln!("Warning: {why}. Otherwise no member of etcd can start on this node.");
+    }
+}
+
+/// The address of the first member in `--join`, and the address from which this node reaches it.
+fn route_to_member(args: &BootArgs) -> Option<(IpAddr, IpAddr)> {
+    let first = args.join.first().filter(|_| args.is_on_own_node())?;
+    let member = url::address(first)?.ip();
+    Some((member, boot::source_address(member)?))
+}
+
 /// kubeadm's own etcd listens at the API server's address. A member listens at the Node's address,
 /// which the kubelet chooses without regard to `--apiserver-advertise-address`.
 fn warn_of_other_interface(args: &BootArgs, relay: &NodeRelay<'_>) {
-    let first = args.join.first().filter(|_| args.is_on_own_node());
-    let Some(member) = first.and_then(|member| Some(url::address(member)?.ip())) else { return };
-    let Some(source) = boot::source_address(member) else { return };
+    let Some((member, source)) = route_to_member(args) else { return };
     if source.is_loopback() || boot::default_address() == Some(source) {
         return;
     }

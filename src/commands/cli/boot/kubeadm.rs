@@ -16,6 +16,7 @@ use super::installed_kubeadm::{self, Verdict};
 
 const KUBERNETES_VERSION: &str = "/kubernetesVersion";
 const ENDPOINT: &str = "/controlPlaneEndpoint";
+const BIND_PORT: &str = "/localAPIEndpoint/bindPort";
 const IGNORED_CHECKS: &str = "/nodeRegistration/ignorePreflightErrors";
 const KUBELET_FLAGS: &str = "/nodeRegistration/kubeletExtraArgs";
 const API_SERVER_FLAGS: &str = "/apiServer/extraArgs";
@@ -99,6 +100,14 @@ impl Config {
         Ok(given.first().copied())
     }
 
+    /// The flags with this address among those that kubeadm gives to the API servers of all nodes.
+    pub(super) fn shared_flags_with(&self, ip: IpAddr) -> Vec<&'static str> {
+        let has_ip = |name: &&str| {
+            flag(&self.cluster, API_SERVER_FLAGS, name).is_some_and(|value| value.parse() == Ok(ip))
+        };
+        ["advertise-address", "bind-address"].into_iter().filter(has_ip).collect()
+    }
+
     /// The addresses that the kubelet is told to report.
     pub(super) fn node_addresses(&self) -> Result<Vec<IpAddr>> {
         addresses("node-ip", flag(&self.init, KUBELET_FLAGS, "node-ip").unwrap_or_default())
@@ -108,7 +117,7 @@ impl Config {
     pub(super) fn endpoint_url(&self) -> Option<String> {
         let endpoint =
             Some(text(&self.cluster, ENDPOINT)).filter(|endpoint| !endpoint.is_empty())?;
-        let port = self.init.pointer("/localAPIEndpoint/bindPort").and_then(Value::as_u64);
+        let port = self.init.pointer(BIND_PORT).and_then(Value::as_u64);
         let port = port.and_then(|port| u16::try_from(port).ok()).unwrap_or(6443);
         Some(match endpoint.parse() {
             Ok(ip) => etcd_operator_types::url::https(ip, port),
@@ -249,6 +258,8 @@ fn apply_flags(args: &BootArgs, init: &mut Value, cluster: &mut Value) {
     set_if_given(cluster, KUBERNETES_VERSION, json!(args.kubernetes_version));
     set_if_given(cluster, "/imageRepository", json!(args.image_repository));
     set_if_given(cluster, "/apiServer/certSANs", json!(args.apiserver_cert_extra_sans));
+    set_if_given(cluster, "/networking/dnsDomain", json!(args.service_dns_domain));
+    set_if_given(init, BIND_PORT, json!(args.apiserver_bind_port));
     set_if_given(init, NODE_NAME, json!(args.node.node));
     set_if_given(init, ADDRESS, json!(args.apiserver_advertise_address));
     set_if_given(init, "/nodeRegistration/criSocket", json!(args.cri_socket));

@@ -62,8 +62,14 @@ pub(super) fn check_no_other_api_server(relay: &NodeRelay<'_>) -> Result<()> {
     )))
 }
 
-/// An etcd that is no static pod, such as that of a distribution's package, shows only by its ports.
 pub(super) fn check_ports_are_free(ip: IpAddr) -> Result<()> {
+    let taken = taken_port(ip, &[boot::CLIENT_PORT, boot::PEER_PORT]);
+    taken.map_or(Ok(()), |why| Err(BootError::Refused(why)))
+}
+
+/// Describes the first port that is in use, among a member's and `further_ports`. An etcd that is no
+/// static pod, such as that of a distribution's package, shows only by its ports.
+pub(super) fn taken_port(ip: IpAddr, further_ports: &[u16]) -> Option<String> {
     let members = Ports::SELF_HOSTED;
     let is_taken = |port: &u16| {
         let is_in_use = |ip| {
@@ -71,11 +77,11 @@ pub(super) fn check_ports_are_free(ip: IpAddr) -> Result<()> {
         };
         is_in_use(ip) || is_in_use(Ipv4Addr::LOCALHOST.into())
     };
-    let mut ports = (members.client..=members.probe).chain([boot::CLIENT_PORT, boot::PEER_PORT]);
-    let Some(port) = ports.find(is_taken) else { return Ok(()) };
-    Err(BootError::Refused(format!(
+    let port =
+        (members.client..=members.probe).chain(further_ports.iter().copied()).find(is_taken)?;
+    Some(format!(
         "port {port} is in use, perhaps by another etcd; stop the program that `ss -ltnp` shows there"
-    )))
+    ))
 }
 
 /// Whether the node has had a member, or its boot etcd was removed.
