@@ -153,8 +153,8 @@ pub fn etcd(layout: &Layout, programs: &Path, tag: &str) -> Result<PathBuf> {
     let in_mirror = format!("{}/etcd:{tag}", crate::kubeadm::release::REPOSITORY);
     let file = format!("etcd-{tag}.tar");
     // A recovery needs etcdutl, which the builds before 3.6 lack.
-    let files =
-        ["etcd", "etcdutl"].map(|name| (format!("usr/local/bin/{name}"), programs.join(name)));
+    let files = ["etcd", "etcdctl", "etcdutl"]
+        .map(|name| (format!("usr/local/bin/{name}"), programs.join(name)));
     let files = files.into_iter().filter(|(_, program)| program.exists()).collect();
     let image = Image { names: vec![&name, &in_mirror], files, entrypoint: None };
     build(&image, &dir.join(format!(".etcd-{tag}")), &dir.join(&file))?;
