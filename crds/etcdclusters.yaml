@@ -441,7 +441,7 @@ spec:
                 - message: 'spec.size: must be 1 to 9 (preferably odd: an even size adds no fault tolerance); etcd cannot be scaled to 0, because its last member has the only copy of the data'
                   rule: self >= 1 && self <= 9
               version:
-                default: 3.6.16
+                default: 3.6.18
                 description: Version of etcd, such as `3.6.16`. A leading `v` is accepted.
                 type: string
                 x-kubernetes-validations:
