@@ -96,7 +96,7 @@ impl Work {
         };
         let recorder = Recorder {
             connect: &|| Box::pin(std::future::ready(Ok(vec![Arc::clone(&source)]))),
-            store: &self.memory.store(),
+            store: &self.memory.store().newest_only(),
             is_standby: &|| self.is_standby.load(Relaxed),
             request: &self.request,
             window: WINDOW,

@@ -157,10 +157,18 @@ impl Store {
     }
 
     /// Makes a bucket list only its newest thousand backups. One that refuses deletions has all the
-    /// snapshots that a continuous backup has ever taken.
+    /// snapshots that a continuous backup has ever taken. This is for writers, which list again and
+    /// again. A reader would overlook the older backups, and might choose the wrong history.
     #[must_use]
     pub fn newest_only(self) -> Self {
         Self { most: if self.is_local() { usize::MAX } else { NEWEST }, ..self }
+    }
+
+    /// The store as the writer of a snapshot lists it. A history that the snapshot `supersedes` may
+    /// be older than the newest thousand backups, so such a writer lists all backups.
+    #[must_use]
+    pub fn for_writer(self, supersedes: &[String]) -> Self {
+        if supersedes.is_empty() { self.newest_only() } else { Self { most: usize::MAX, ..self } }
     }
 
     /// For a command that reads, which would otherwise take an older backup after one failed request.

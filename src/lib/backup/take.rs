@@ -49,6 +49,7 @@ pub async fn take(
     progress: &Progress,
 ) -> Result<Backup, Error> {
     store.check_confidential(&request.recipients)?;
+    let store = &store.clone().for_writer(&request.supersedes);
     let deadline = Deadline::after(request.timeout);
     if let Some(existing) = deadline.limit(store.find_run(&request.id)).await? {
         return Ok(existing);

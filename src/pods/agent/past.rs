@@ -108,7 +108,7 @@ pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
             }
         }
         Source::Bucket { is_current } => {
-            let store = bucket()?.store()?.with_keys(keys.clone()).newest_only();
+            let store = bucket()?.store()?.with_keys(keys.clone());
             if *is_current {
                 until_current(&store, &request.question).await?;
             }

@@ -90,7 +90,7 @@ impl Recorders {
         }
         let lease = lease.clone();
         let settings = RecorderSettings {
-            store: config.bucket.store()?,
+            store: config.bucket.store()?.newest_only(),
             budget: None,
             request: config.request.clone(),
             window: config.window,

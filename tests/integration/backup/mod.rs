@@ -5,4 +5,5 @@ mod buckets;
 pub mod common;
 mod keys;
 mod local;
+mod many;
 mod released;

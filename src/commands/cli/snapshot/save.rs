@@ -72,6 +72,7 @@ impl Save {
     pub(super) async fn run(&self) -> Result<(), SnapshotError> {
         let access = self.access().await?;
         let (store, address) = Location::open_for_writing(&self.dir, self.bucket_ca.file())?;
+        let store = store.for_writer(&self.supersede);
         self.warn_of_unknown_histories(&store).await?;
         let request = Request {
             backup: String::new(),

@@ -55,7 +55,7 @@ impl Catalog {
     /// # Errors
     /// When the store cannot be listed.
     pub async fn of_snapshots(store: &Store) -> Result<Self, Error> {
-        let Listing { backups, damaged, unfinished } = store.clone().newest_only().list().await?;
+        let Listing { backups, damaged, unfinished } = store.list().await?;
         let mut catalog =
             Self { backups, unfinished, has_damaged: !damaged.is_empty(), ..Self::default() };
         for (name, error) in damaged {
