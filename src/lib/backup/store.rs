@@ -345,6 +345,16 @@ impl Store {
         }
     }
 
+    /// Whether a listing shows any file of a backup. Credentials that may read a single object and
+    /// list nothing see no backups.
+    pub(crate) async fn has_backups(&self) -> Result<bool, Error> {
+        match self.names().await {
+            Ok(names) => Ok(!names.manifests.is_empty() || !names.data.is_empty()),
+            Err(error) if self.is_outage(&error) => Err(error),
+            Err(_) => Ok(false),
+        }
+    }
+
     /// When an object was last written.
     pub(crate) async fn modified(&self, file: &str) -> Result<std::time::SystemTime, Error> {
         let found = self.objects.head(&self.path(file)).await;

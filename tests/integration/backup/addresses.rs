@@ -251,6 +251,49 @@ fn a_failed_request_is_not_taken_for_a_missing_or_damaged_backup() {
     s3.snapshot(&["list", &format!("s3://b/etcd.db?endpoint={endpoint}")], 1, "cannot look up");
 }
 
+/// The real server keeps its objects in a file system, where a file and a directory cannot have one name.
+#[test]
+#[ignore = "needs an object store"]
+fn a_prefix_with_backups_wins_over_an_object_of_the_same_name() {
+    const BACKUP: &str = "20261226T012002Z-manual-0dc3da6cd45d0625";
+    let s3 = S3::up();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/format-1/backups");
+    let files = [format!("{BACKUP}.db.zst"), format!("{BACKUP}.json")].map(|file| {
+        let content = fs::read(fixtures.join(&file)).unwrap();
+        (format!("migrated/{file}"), content)
+    });
+    let contents = String::from_iter(files.iter().map(|(key, content)| {
+        format!(
+            "<Contents><Key>{key}</Key><Size>{}</Size>\
+             <LastModified>2027-01-03T03:00:00Z</LastModified></Contents>",
+            content.len()
+        )
+    }));
+    let endpoint = s3.serve(move |request| {
+        let target = request.split(' ').nth(1).unwrap_or_default();
+        let listing = |contents: &str| format!("<ListBucketResult>{contents}</ListBucketResult>");
+        let file = files.iter().find(|(key, _)| target.ends_with(key.as_str()));
+        match file {
+            Some((_, content)) => (200, content.clone()),
+            None if target.contains("prefix=migrated") => (200, listing(&contents).into()),
+            None if target.contains("prefix=denied") => (403, Vec::new()),
+            None if target.contains("prefix=failing") => (503, Vec::new()),
+            None if target.contains("list-type=2") => (200, listing("").into()),
+            None => (200, b"the snapshot of another tool".to_vec()),
+        }
+    });
+    let list = |path: &str, code: i32, phrase: &str| {
+        s3.snapshot(&["list", &format!("s3://b/{path}?endpoint={endpoint}")], code, phrase);
+    };
+
+    list("migrated", 0, BACKUP);
+    list("migrated/", 0, BACKUP);
+    list("old", 1, "has no manifest");
+    list("denied", 1, "has no manifest");
+    list("failing", 1, "cannot list the backups");
+    s3.snapshot(&["verify", &format!("s3://b/old/?endpoint={endpoint}")], 1, "no backups found");
+}
+
 #[test]
 #[ignore = "needs etcd and an object store; long"]
 fn a_store_without_tls_takes_only_encrypted_backups() {

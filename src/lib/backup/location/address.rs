@@ -24,6 +24,8 @@ pub struct BucketUrl {
     pub(super) scheme: Scheme,
     /// Without a slash at the end.
     pub(super) path: String,
+    /// Whether the path was written with a slash at the end, and so names no object.
+    pub(super) is_prefix: bool,
     pub(super) settings: Settings,
 }
 
@@ -94,7 +96,8 @@ impl Address {
         match self {
             Self::Path(dir) => Self::Path(dir.join(file)),
             Self::Bucket(url) => {
-                Self::Bucket(BucketUrl { path: format!("{}/{file}", url.path), ..url.clone() })
+                let path = format!("{}/{file}", url.path);
+                Self::Bucket(BucketUrl { path, is_prefix: false, ..url.clone() })
             }
             Self::Signed(_) => self.clone(),
         }
@@ -110,7 +113,7 @@ impl Address {
     }
 }
 
-/// A signed URL is shown without its credentials. Any other address parses to itself.
+/// A signed URL is shown without its credentials, and a bucket's URL without a slash at the end.
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -131,8 +134,9 @@ impl BucketUrl {
         // A prefix may contain a question mark.
         let with_query = rest.rsplit_once('?').filter(|(_, query)| query.contains('='));
         let (path, query) = with_query.unwrap_or((rest, ""));
+        let is_prefix = path.ends_with('/');
         let path = path.trim_end_matches('/').to_owned();
-        Ok(Self { scheme, path, settings: Settings::parse(query)? })
+        Ok(Self { scheme, path, is_prefix, settings: Settings::parse(query)? })
     }
 
     /// Whether nothing shows that the server is an object store.
@@ -193,6 +197,6 @@ impl From<&Bucket> for Address {
             Provider::Azure { account, .. } => (Scheme::Abs, format!("{account}/{}", bucket.path)),
             Provider::Google(_) => (Scheme::Gs, bucket.path.clone()),
         };
-        Self::Bucket(BucketUrl { scheme, path, settings })
+        Self::Bucket(BucketUrl { scheme, path, is_prefix: false, settings })
     }
 }

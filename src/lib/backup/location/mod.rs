@@ -70,6 +70,9 @@ impl Location {
             Address::Signed(url) => download(url.0.clone())?,
             // It may be any web server, which must not be sent the credentials for S3.
             Address::Bucket(url) if url.is_plain_https() => download(address.to_string())?,
+            Address::Bucket(url) if url.is_prefix => {
+                Kind::Directory(Self::open_directory(address, ca_file)?)
+            }
             Address::Bucket(url) => in_bucket(credentials::configure(url, ca_file)?).await?,
         };
         Ok(Self { address: address.clone(), kind })
@@ -272,6 +275,9 @@ pub fn directory_of(file: &Path) -> &Path {
 }
 
 /// A path in a bucket is a prefix, unless it has the name of a backup or an object is there.
+///
+/// A bucket can have an object and a prefix of the same name, as after a migration from
+/// coreos/etcd-operator, which wrote its snapshot to the path itself. A prefix with backups then wins.
 async fn in_bucket(bucket: Bucket) -> Result<Kind, Error> {
     let as_prefix = store_of(&bucket)?;
     let Some((parent, file)) = bucket.path.rsplit_once('/') else {
@@ -282,8 +288,8 @@ async fn in_bucket(bucket: Bucket) -> Result<Kind, Error> {
         return Ok(Kind::Object(parent, file.to_owned()));
     }
     match parent.has_content(file).await {
-        Ok(true) => Ok(Kind::Object(parent, file.to_owned())),
-        Ok(false) => Ok(Kind::Directory(as_prefix)),
+        Ok(true) if !as_prefix.has_backups().await? => Ok(Kind::Object(parent, file.to_owned())),
+        Ok(_) => Ok(Kind::Directory(as_prefix)),
         // The response to a HEAD request has no body, so only a listing can give the cause.
         Err(error) => Err(as_prefix.list().await.err().unwrap_or(error)),
     }
