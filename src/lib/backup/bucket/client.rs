@@ -48,6 +48,13 @@ impl Bucket {
     fn check_settings(&self) -> Result<(), Error> {
         let field = self.provider.field();
         let has_tls = self.endpoint.is_empty() || self.endpoint.starts_with("https://");
+        if !has_tls && !self.endpoint.starts_with("http://") {
+            return Err(Error::Config(format!(
+                "{field}.endpoint: {:?} does not start with https:// or http://; write the store's \
+                 whole URL, such as https://store.example:9000",
+                self.endpoint
+            )));
+        }
         if !has_tls && !self.is_plain_http() {
             let why = format!(
                 "{field}.endpoint: {:?} must be https://…, because a backup contains every Secret \

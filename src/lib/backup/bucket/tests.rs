@@ -171,6 +171,23 @@ fn an_unusable_configuration_is_rejected_before_any_request() {
 }
 
 #[test]
+fn an_endpoint_without_a_scheme_is_told_to_add_the_scheme() {
+    for allows_http in [false, true] {
+        let provider = Provider::S3 {
+            region: String::new(),
+            path_style: true,
+            allows_http,
+            credentials: Some(Credentials::default()),
+            encryption: Encryption::default(),
+        };
+        let bucket = Bucket { endpoint: "127.0.0.1:1".into(), provider, ..at("b") };
+        let error = bucket.store().map(drop).unwrap_err().to_string();
+        assert!(error.contains("does not start with https://"), "{error}");
+        assert!(!error.contains("allow_http"), "{error}");
+    }
+}
+
+#[test]
 fn invalid_credentials_are_rejected_without_being_quoted() {
     etcd_operator_tls::install_provider();
     let multiline = Provider::Google(Some(GoogleKey::Token(Redacted("WARNING\nsecret".into()))));
