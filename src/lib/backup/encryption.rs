@@ -15,6 +15,7 @@ use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use age_core::format::{FileKey, Stanza};
 use bytes::Bytes;
 use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::unhex;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tokio_util::compat::{
     FuturesAsyncReadCompatExt as _, FuturesAsyncWriteCompatExt as _, TokioAsyncReadCompatExt as _,
@@ -126,9 +127,7 @@ impl Identities {
 
     /// Reverses [`seal`].
     pub(crate) fn open(&self, sealed: &str) -> Result<Vec<u8>, Error> {
-        let byte = |at| u8::from_str_radix(sealed.get(at..at + 2)?, 16).ok();
-        let bytes: Option<Vec<u8>> = (0..sealed.len()).step_by(2).map(byte).collect();
-        let bytes = bytes.filter(|bytes| bytes.starts_with(MAGIC));
+        let bytes = unhex(sealed).filter(|bytes| bytes.starts_with(MAGIC));
         let text = bytes.and_then(|bytes| self.decrypt_bytes("", bytes.into()).ok());
         let stale = "the identity was encrypted for an agent that has restarted since; try again";
         text.map(Vec::from).ok_or_else(|| Error::Key(stale.into()))

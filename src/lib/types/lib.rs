@@ -15,7 +15,7 @@ mod time;
 pub mod url;
 mod version;
 
-pub use hex::hex;
+pub use hex::{hex, unhex};
 pub use ids::{ClusterId, MemberId, NodeName};
 pub use keeper::{KeeperPhase, KeeperReason, Run};
 pub use phase::{AdoptionPhase, ClusterPhase, DefaultBackupPhase, PivotPhase, RestorePhase};

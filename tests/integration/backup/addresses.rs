@@ -320,6 +320,23 @@ fn a_store_without_tls_takes_only_encrypted_backups() {
     assert_serves(&plain, &state, &etcd_bin("etcd"));
 }
 
+/// The server demands no checksum, but it verifies the checksum and the signature that it gets.
+#[test]
+#[ignore = "needs etcd and an object store"]
+fn each_upload_has_a_signed_checksum_as_object_lock_demands() {
+    let s3 = S3::without_tls();
+    let cluster = Cluster::start(1, &[]);
+    let (endpoint, requests) = s3.observe();
+    let prefix = format!("s3://{BUCKET}/locked?endpoint={endpoint}&allow_http=true");
+    let recipient = keys().recipients().concat();
+
+    s3.snapshot(&["save", &prefix, "--endpoint", &cluster.members[0].url, "-r", &recipient], 0, "");
+    let requests = requests.lock().unwrap();
+    for once_in_each_upload in ["PUT /", "\r\ncontent-md5: ", "SignedHeaders=content-md5;"] {
+        assert_eq!(requests.matches(once_in_each_upload).count(), 2, "{once_in_each_upload}");
+    }
+}
+
 #[test]
 #[ignore = "needs an object store; long"]
 fn a_newline_after_a_credential_is_ignored_and_a_wrong_region_is_named() {

@@ -11,7 +11,7 @@ use object_store::signer::Signer;
 use object_store::{BackoffConfig, ClientOptions, ObjectStore, RetryConfig};
 use reqwest::Url;
 
-use super::checksum::WithMd5;
+use super::checksum::build_with_md5;
 use super::provider::{Credentials, Encryption, GoogleKey, Provider, Redacted};
 use super::{Bucket, is_address};
 use crate::error::{Error, store};
@@ -102,16 +102,17 @@ impl Bucket {
             Provider::S3 { region, credentials, encryption, .. } => {
                 let builder =
                     s3_builder(region, credentials.as_ref(), encryption).map_err(store(field))?;
-                let builder = if self.is_at_amazon() {
-                    builder.with_checksum_algorithm(Checksum::SHA256).with_http_connector(http)
-                } else {
-                    builder.with_http_connector(WithMd5(http))
-                };
-                self.s3_location(builder, bucket, endpoint)?
+                let builder = self
+                    .s3_location(builder, bucket, endpoint)?
                     .with_client_options(ClientOptions::new())
-                    .with_retry(retry)
-                    .build()
-                    .map(with_signer)
+                    .with_http_connector(http.clone())
+                    .with_retry(retry);
+                let client = if self.is_at_amazon() {
+                    builder.with_checksum_algorithm(Checksum::SHA256).build()
+                } else {
+                    build_with_md5(builder, http)
+                };
+                client.map(with_signer)
             }
             Provider::Azure { account, key } => azure_builder(key.as_ref(), endpoint)
                 .with_account(account)
