@@ -11,6 +11,11 @@ use serde_json::{Value, json};
 
 const NAMES: &str = ".items[*].metadata.name";
 const WAITS_FOR_API: &str = "waiting for this node's API server";
+const CREATE_FAILING_BACKUP: &str = r#"echo '{"apiVersion": "etcd.database.coreos.com/v1beta2",
+    "kind": "EtcdBackup", "metadata": {"name": "failing"},
+    "spec": {"clusterName": "kube-etcd", "continuous": {}}}' | kubectl create -n kube-system -f - &&
+    kubectl patch -n kube-system etcdbackup failing --subresource status --type merge \
+        -p '{"status": {"etcdRevision": 5, "failures": 7, "notBefore": "2027-01-03T03:00:00Z"}}'"#;
 
 #[test]
 #[ignore = "needs etcd, kubeadm, ip and root; long"]
@@ -84,6 +89,7 @@ fn a_backup_that_grows_during_the_checks_is_refused() {
 fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_its_writes() {
     let mut machines = Machines::up();
     let uid = machines.get("etcd/kube-etcd", ".metadata.uid");
+    machines.ok(CREATE_FAILING_BACKUP);
     let revision = machines.ok("back_up");
     machines.save_keys();
     machines.ok("power_off; fingerprint backup > read");
@@ -135,6 +141,9 @@ fn the_new_api_serves_the_data_without_the_lost_machines_and_a_second_run_keeps_
     assert_eq!(machines.get("etcd/kube-etcd", ".metadata.uid"), uid);
     assert_eq!(machines.get("etcd/kube-etcd", ".status.lineage"), "4");
     assert_eq!(machines.get("etcd/kube-etcd", ".status.clusterID"), "");
+    let backup_status = machines.get("etcdbackup/failing", ".status");
+    assert!(backup_status.contains("etcdRevision"), "{backup_status}");
+    assert!(!backup_status.contains("failures") && !backup_status.contains("notBefore"));
     let servers = machines.get("configmap/etcd-operator", ".data.*");
     assert_eq!(servers, "https://192.0.2.9:6443,https://192.0.2.4:6443");
     assert_eq!(

@@ -14,6 +14,7 @@ use etcd_operator_types::url;
 use serde_json::{Value, json};
 
 use super::args::RebuildArgs;
+use super::backoff::{end_backoff, is_backing_off};
 use super::buckets::Buckets;
 use super::error::{RebuildError, Result};
 use super::etcd_data::NewMember;
@@ -75,6 +76,9 @@ pub(super) fn plan(
     let objects = Objects::new(&data.snapshot, keys);
     let old_api = old_api(&objects, keys, datastore);
     let kubeadm = kubeadm_documents(args, &objects);
+    let mut edited_backups = objects.custom("etcdbackups")?;
+    edited_backups.retain(|_, backup| is_backing_off(backup));
+    edited_backups.extend(buckets.suspended.iter().map(|backup| backup.edit.clone()));
     let mut files = Vec::new();
     let next_steps = match kubeadm.first() {
         Some(cluster) => {
@@ -107,9 +111,9 @@ pub(super) fn plan(
         }
         member.edits.puts.insert(datastore.key.clone(), object.to_string().into());
     }
-    for backup in &buckets.suspended {
-        let (key, object) = &backup.edit;
-        member.edits.puts.insert(key.clone(), object.to_string().into());
+    for (key, mut backup) in edited_backups {
+        end_backoff(&mut backup);
+        member.edits.puts.insert(key, backup.to_string().into());
     }
     let report = Report { next_steps, ..Report::new(Outcome::Prepared, data) };
     Ok(Plan { member, old_api, actions: Vec::new(), report })

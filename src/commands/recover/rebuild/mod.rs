@@ -5,10 +5,11 @@
 //! |---|---|
 //! | Read the backup | `source`, `keys`, and `objects` with `stored` |
 //! | Check and plan, which changes nothing | `machine`, `old_machines`, `buckets`, and `kubeadm` or `boot` |
-//! | Write the keys and etcd's data | `etcd_data`, `journal` |
+//! | Write the keys and etcd's data | `etcd_data`, `backoff`, `journal` |
 //! | Start an adopted cluster | `kubeadm` |
 
 mod args;
+mod backoff;
 mod boot;
 mod buckets;
 mod error;

@@ -21,6 +21,7 @@ use serde_json::json;
 
 use super::api::{Pending, Session};
 use super::node::{Cluster, NewNode};
+use crate::rebuild::backoff::Retried;
 use crate::rebuild::buckets::BucketBackup;
 use crate::rebuild::error::{RebuildError, Result};
 
@@ -80,7 +81,10 @@ pub(super) async fn start(session: &Session<'_>, cluster: &Cluster) -> Result<()
     }
     set_allow_pause(session, cluster, cluster.allows_pause).await?;
     if cluster.wants_adoption {
-        session.until("the backups", async || is_recording(session, cluster).await).await?;
+        let mut retried = Retried::default();
+        session
+            .until("the backups", async || is_recording(session, cluster, &mut retried).await)
+            .await?;
         let follower = session.args.console().follower(stand_ins::TIMEOUT);
         stand_ins::until_ready(&session.client, &[&session.node.name], follower).await;
     }
@@ -116,15 +120,21 @@ async fn reset_cluster(session: &Session<'_>, cluster: &Cluster) -> Result<(), P
     Ok(())
 }
 
-/// Drops the runs that were under way, and the copies that were on the nodes.
+/// Drops the runs that were under way, the backoffs after failed runs, and the copies that were on the nodes.
 async fn reset_backups(session: &Session<'_>, cluster: &Cluster) -> Result<(), Pending> {
     for backup in own_backups(session, cluster).await? {
         let Some(status) = &backup.status else { continue };
         let newest = backup.spec.bucket().map(|_| &status.newest);
         // A bucket still has its keys, and nothing would report them again for a finished backup.
         let keys = backup.spec.bucket().map(|_| &status.keys);
-        let patch =
-            json!({"status": {"recordings": null, "run": null, "keys": keys, "newest": newest}});
+        let patch = json!({"status": {
+            "recordings": null,
+            "run": null,
+            "failures": null,
+            "notBefore": null,
+            "keys": keys,
+            "newest": newest,
+        }});
         let api = session.api::<EtcdBackup>(&cluster.namespace);
         api.patch_status(&backup.name_any(), &PatchParams::default(), &Patch::Merge(patch)).await?;
     }
@@ -189,21 +199,32 @@ async fn is_adopted(
 }
 
 /// Whether each continuous backup can restore the new cluster.
-async fn is_recording(session: &Session<'_>, cluster: &Cluster) -> Result<(), Pending> {
+async fn is_recording(
+    session: &Session<'_>,
+    cluster: &Cluster,
+    retried: &mut Retried,
+) -> Result<(), Pending> {
     let has_new_data = |copy: &Recording| {
         copy.is_current(clock::now())
             && copy.windows.iter().any(|window| window.last_revision >= session.node.revision)
     };
-    for backup in own_backups(session, cluster).await? {
-        let name = backup.name_any();
-        let status = backup.status.unwrap_or_default();
-        let should_record = backup.spec.continuous.is_some() && !backup.spec.suspend;
-        if should_record && !status.recordings.iter().any(has_new_data) {
-            return Err(Pending::NotYet(format!(
-                "EtcdBackup {name} does not record yet; to go without it, set its spec.suspend. {}",
-                status.message
-            )));
+    let is_awaited = |backup: &EtcdBackup| {
+        let mut copies = backup.status.iter().flat_map(|status| &status.recordings);
+        backup.spec.continuous.is_some() && !backup.spec.suspend && !copies.any(has_new_data)
+    };
+    let mut awaited = own_backups(session, cluster).await?;
+    awaited.retain(is_awaited);
+    let api = session.api::<EtcdBackup>(&cluster.namespace);
+    for backup in &awaited {
+        if let Some(patch) = retried.next_patch(backup) {
+            let name = backup.name_any();
+            api.patch_status(&name, &PatchParams::default(), &Patch::Merge(patch)).await?;
         }
     }
-    Ok(())
+    let Some(backup) = awaited.first() else { return Ok(()) };
+    Err(Pending::NotYet(format!(
+        "EtcdBackup {} does not record yet; to go without it, set its spec.suspend. {}",
+        backup.name_any(),
+        backup.status.as_ref().map_or("", |status| &status.message)
+    )))
 }
