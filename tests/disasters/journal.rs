@@ -21,8 +21,12 @@ pub enum Violation {
     ListedButNotRestored,
     /// A given source could have answered.
     NeedlessRefusal,
-    /// The user had to choose a history, although only ordinary restores had happened.
+    /// The user had to choose a history, or was told to, in an ordinary life of the cluster.
     NeedlessQuestion,
+    /// A question does not show a candidate as a person knows it, or gives two the same name.
+    UnanswerableQuestion,
+    /// A writer has said nothing of another cluster's backups in its directory.
+    NoWarning,
     /// A refusal names no step, or one that fails.
     NoWorkingStep,
     /// The recorder has exited instead of recording.

@@ -1,29 +1,68 @@
-//! Sequences in which release 0.4.0 or 0.5.0 returns wrong data, or loses writes without consent.
+//! Sequences in which a release from 0.4.0 to 0.6.0 returns wrong data, loses writes without
+//! consent, or asks a needless question.
 
 use crate::run::Case;
 use crate::sequence::BackupDamage::MissingSnapshot;
+use crate::sequence::Clock::{Ahead, Behind, Right};
+use crate::sequence::Content::{Kubernetes, Other};
 use crate::sequence::Encryption::{Encrypted, Plain};
 use crate::sequence::Event::{
-    BackupDamage, MemberDamage, MemberLags, NoSpace, PowerCut, PowerCutLosingCommits, PurgedLogs,
-    RecorderLeaves, RecorderRestarts, Restore, Rival, StartsEmpty, Writes,
+    BackupCreatedAgain, BackupDamage, Compaction, InstalledAgain, MemberDamage, MemberLags,
+    NightlyBackup, NoSpace, PowerCut, PowerCutLosingCommits, PurgedLogs, RecorderLeaves,
+    RecorderRestarts, Restore, Rival, RivalReturns, SecondWriter, StartsEmpty, Supersede, Writes,
 };
 use crate::sequence::MemberDamage::{ErasedPage, FlippedLog, MissingDatabase, TruncatedDatabase};
-use crate::sequence::Restore::{ByHand, Ours};
-use crate::sequence::Rival::{CloneWithBump, Rehearsal};
+use crate::sequence::Place::{Continuous, Nightly};
+use crate::sequence::Restore::{ByHand, ByHandWithBump, ByKeeper, Ours};
+use crate::sequence::Rival::{CloneWithBump, Practice, Rehearsal};
 use crate::sequence::Storage::{Bucket, Nodes};
+use crate::sequence::Writer::{Command, External, Managed};
 use crate::sequence::{Recovery, Sequence};
 
+type Named = (&'static str, Sequence);
+
+/// All of them, or those whose names contain one of the comma-separated words in `KNOWN`.
 pub fn cases() -> Vec<Case> {
-    let one = || Sequence {
+    let wanted: String = crate::variable("KNOWN").unwrap_or_default();
+    let is_wanted = |(name, _): &Named| wanted.split(',').any(|word| name.contains(word));
+    let case = |(name, sequence): Named| Case {
+        name: name.into(),
+        rerun: format!("make test-long FILTER=known_disasters KNOWN={name}"),
+        sequence,
+    };
+    [recoveries(), choices(), ordinary_lives()]
+        .concat()
+        .into_iter()
+        .filter(is_wanted)
+        .map(case)
+        .collect()
+}
+
+fn one() -> Sequence {
+    Sequence {
         seed: 1,
         members: 1,
         encryption: Plain,
         storage: Nodes,
+        writer: Command,
+        content: Other,
         events: vec![],
         ending: None,
-    };
-    let three = || Sequence { members: 3, ..one() };
-    let sequences = [
+    }
+}
+
+fn three() -> Sequence {
+    Sequence { members: 3, ..one() }
+}
+
+/// The datastore of a Kubernetes cluster, which the operator backs up.
+fn managed() -> Sequence {
+    Sequence { writer: Managed, content: Kubernetes, ..one() }
+}
+
+/// The members' files and the backups disagree, or are damaged.
+fn recoveries() -> Vec<Named> {
+    vec![
         (
             "a-recorder-returns-to-another-history",
             Sequence {
@@ -76,7 +115,18 @@ pub fn cases() -> Vec<Case> {
                 ..one()
             },
         ),
-        ("a-lagging-member-has-a-flipped-log-and-a-truncated-database", Sequence::draw(258)),
+        (
+            "a-lagging-member-has-a-flipped-log-and-a-truncated-database",
+            Sequence {
+                seed: 258,
+                events: vec![
+                    MemberLags,
+                    MemberDamage(2, FlippedLog),
+                    MemberDamage(2, TruncatedDatabase),
+                ],
+                ..three()
+            },
+        ),
         (
             "only-a-restored-log-and-an-older-backup-are-left",
             Sequence {
@@ -97,11 +147,127 @@ pub fn cases() -> Vec<Case> {
                 ..one()
             },
         ),
-    ];
-    let case = |(name, sequence): (&str, Sequence)| Case {
-        name: name.into(),
-        rerun: "make test-long FILTER=known_disasters".into(),
-        sequence,
-    };
-    sequences.map(case).into()
+    ]
+}
+
+/// A foreign cluster writes among the backups.
+fn choices() -> Vec<Named> {
+    vec![
+        (
+            "the-lost-cluster-is-installed-again",
+            Sequence { storage: Bucket, events: vec![InstalledAgain], ..managed() },
+        ),
+        (
+            "a-cluster-with-a-job-is-installed-again",
+            Sequence { writer: Command, events: vec![InstalledAgain], ..managed() },
+        ),
+        (
+            "a-restored-cluster-is-installed-again-and-rebuilt",
+            Sequence {
+                events: vec![Restore(Ours), InstalledAgain, Restore(Ours), NightlyBackup],
+                ..managed()
+            },
+        ),
+        (
+            "the-recovery-has-the-id-of-a-superseded-practice",
+            Sequence {
+                events: vec![
+                    RecorderLeaves,
+                    Rival(Practice),
+                    Supersede,
+                    Restore(Ours),
+                    NightlyBackup,
+                ],
+                ..one()
+            },
+        ),
+        (
+            "a-superseded-rehearsal-writes-again",
+            Sequence { events: vec![Rival(Rehearsal), Supersede, RivalReturns], ..managed() },
+        ),
+        (
+            "retention-removes-the-snapshot-that-has-superseded",
+            Sequence {
+                events: vec![InstalledAgain, Supersede, NightlyBackup, NightlyBackup],
+                ..managed()
+            },
+        ),
+    ]
+}
+
+/// Nothing here may raise a question.
+fn ordinary_lives() -> Vec<Named> {
+    vec![
+        (
+            "a-second-writer-has-a-clock-that-is-ahead",
+            Sequence { events: vec![SecondWriter(Nightly, Ahead), NightlyBackup], ..managed() },
+        ),
+        (
+            "a-second-writer-has-a-clock-that-is-behind",
+            Sequence { events: vec![RecorderLeaves, SecondWriter(Continuous, Behind)], ..one() },
+        ),
+        (
+            "a-clock-was-ahead-before-a-recovery",
+            Sequence {
+                events: vec![SecondWriter(Continuous, Ahead), Restore(ByKeeper)],
+                ..managed()
+            },
+        ),
+        (
+            "a-command-saves-beside-the-operator",
+            Sequence { events: vec![SecondWriter(Continuous, Right)], ..managed() },
+        ),
+        (
+            "an-external-backup-is-created-again",
+            Sequence {
+                writer: External,
+                storage: Bucket,
+                events: vec![BackupCreatedAgain],
+                ..one()
+            },
+        ),
+        (
+            "a-job-compacts-and-saves-beside-the-recorder-of-a-restored-etcd",
+            Sequence {
+                events: vec![
+                    Restore(ByHandWithBump),
+                    Writes,
+                    Compaction,
+                    SecondWriter(Continuous, Right),
+                ],
+                ..one()
+            },
+        ),
+        (
+            "the-log-outgrows-the-revision-after-a-restore-by-hand",
+            Sequence {
+                events: vec![
+                    RecorderLeaves,
+                    Writes,
+                    Writes,
+                    Writes,
+                    Writes,
+                    Writes,
+                    NightlyBackup,
+                    Restore(ByHand),
+                    NightlyBackup,
+                    PurgedLogs,
+                    NightlyBackup,
+                ],
+                ..one()
+            },
+        ),
+        (
+            "a-recorder-runs-on-while-etcd-gets-another-id",
+            Sequence { events: vec![Restore(Ours)], ..one() },
+        ),
+        (
+            "another-node-takes-over-the-backups",
+            Sequence {
+                members: 3,
+                events: vec![NightlyBackup, MemberLags, RecorderRestarts, NightlyBackup],
+                ..managed()
+            },
+        ),
+    ]
 }

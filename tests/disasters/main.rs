@@ -38,7 +38,9 @@ const SOAK_SEEDS: usize = 300;
 #[ignore = "needs etcd and an object store; long; alone"]
 fn known_disasters_and_a_few_seeds_return_no_wrong_data() {
     let mut cases = known::cases();
-    cases.extend(drawn_cases(4));
+    if variable::<String>("KNOWN").is_none() {
+        cases.extend(drawn_cases(4));
+    }
     play_all(&cases).assert_no_violation();
 }
 

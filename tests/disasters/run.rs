@@ -8,7 +8,7 @@ use strum::VariantArray as _;
 
 use crate::journal::{Journal, Violation};
 use crate::sandbox::Sandbox;
-use crate::sequence::{Encryption, Event, Recovery, Sequence, Storage};
+use crate::sequence::{Content, Encryption, Event, Recovery, Sequence, Storage, Writer};
 use crate::world::{PORTS, World};
 use crate::{oracle, ports};
 
@@ -60,6 +60,8 @@ fn play(Case { name, sequence, .. }: &Case, first_port: u16) -> Journal {
     journal.count(format!("cluster of {}", sequence.members));
     journal.count(format!("backup {:?}", sequence.encryption));
     journal.count(format!("storage {:?}", sequence.storage));
+    journal.count(format!("writer {:?}", sequence.writer));
+    journal.count(format!("content {:?}", sequence.content));
     let sandbox = Sandbox::new(name);
     let played = catch_unwind(AssertUnwindSafe(|| {
         oracle::examine(&World::after(sequence, &journal, &sandbox, first_port), sequence);
@@ -122,6 +124,8 @@ fn expected_kinds() -> Vec<String> {
         "cluster of 1",
         "cluster of 3",
         "answer of snapshot list",
+        "restore by hand that shows",
+        "restore by hand that does not show",
         "listed window",
         "partial salvage",
         "snapshot with a bad free list",
@@ -146,6 +150,8 @@ fn expected_kinds() -> Vec<String> {
     kinds.extend(Event::all(1).map(Event::kind));
     kinds.extend(Encryption::VARIANTS.iter().map(|encryption| format!("backup {encryption:?}")));
     kinds.extend(Storage::VARIANTS.iter().map(|storage| format!("storage {storage:?}")));
+    kinds.extend(Writer::VARIANTS.iter().map(|writer| format!("writer {writer:?}")));
+    kinds.extend(Content::VARIANTS.iter().map(|content| format!("content {content:?}")));
     kinds.extend(oracle::hidden::kinds());
     kinds.extend(recoveries.clone().map(|command| format!("cluster rebuilt by {command}")));
     for command in recoveries.chain(readers) {

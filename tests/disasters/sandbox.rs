@@ -21,6 +21,9 @@ const CLEAN_UP: &str = r#"
     kill -KILL -- "-$1"
     rm -rf -- "${paths[@]}" || { sleep 1; rm -rf -- "${paths[@]}"; }"#;
 
+/// How a reader's question and a writer's warning start.
+pub const AMBIGUOUS: &str = "the latest state is ambiguous";
+
 pub struct Sandbox {
     pub dir: PathBuf,
     /// Keeps the ID of the process group from being reused.
@@ -150,7 +153,7 @@ impl Answer {
     }
 
     pub fn asks_for_history(&self) -> bool {
-        let questions = ["the latest state is ambiguous", "two histories have that moment"];
+        let questions = [AMBIGUOUS, "two histories have that moment"];
         questions
             .iter()
             .any(|question| self.stderr.contains(question) || self.stdout.contains(question))

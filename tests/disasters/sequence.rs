@@ -11,6 +11,8 @@ pub struct Sequence {
     pub members: usize,
     pub encryption: Encryption,
     pub storage: Storage,
+    pub writer: Writer,
+    pub content: Content,
     /// They follow some first writes, which are recorded. After them all nodes lose power.
     pub events: Vec<Event>,
     /// The command that a keeper carries out at the end, if a dry run of it succeeds.
@@ -32,12 +34,51 @@ pub enum Storage {
     Bucket,
 }
 
+/// What takes the cluster's continuous and nightly backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
+pub enum Writer {
+    /// `snapshot save`, which knows no UID and no lineage.
+    Command,
+    /// The operator, for an EtcdCluster. It knows that object's UID and the lineage.
+    Managed,
+    /// The operator, for an external etcd. It knows the EtcdBackup's UID, and no lineage.
+    External,
+}
+
+/// What the cluster stores.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
+pub enum Content {
+    /// It has the Namespace kube-system, whose UID is new in each installation.
+    Kubernetes,
+    Other,
+}
+
+/// One of the two directories of backups.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
+pub enum Place {
+    Continuous,
+    Nightly,
+}
+
+/// The clock of a writer's machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
+pub enum Clock {
+    Right,
+    Ahead,
+    Behind,
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Event {
     Writes,
     Compaction,
-    /// `snapshot save` into a second directory.
+    /// A snapshot in a second directory.
     NightlyBackup,
+    /// Another writer stores a snapshot of the same etcd: `snapshot save` if the clock is right, and
+    /// otherwise another EtcdBackup.
+    SecondWriter(Place, Clock),
+    /// The EtcdBackups of an external etcd are deleted and created again, with new UIDs.
+    BackupCreatedAgain,
     Restore(Restore),
     /// The recorder is killed, and stays away.
     RecorderLeaves,
@@ -54,8 +95,14 @@ pub enum Event {
     PurgedLogs,
     /// A copy of the cluster runs beside it, and stores a snapshot among its backups.
     Rival(Rival),
+    /// The last such copy runs again, and stores another snapshot.
+    RivalReturns,
     /// The members start without their disks, and are backed up. Then the disks are mounted again.
     StartsEmpty,
+    /// The same, but automation installs Kubernetes on them, with the first cluster ID and new UIDs.
+    InstalledAgain,
+    /// The user settles each question for good, by naming the other candidates in `supersedes`.
+    Supersede,
     /// The member with this index stops until the next restore, and loses data.
     MemberDamage(usize, MemberDamage),
     /// The recorder leaves, and its directory loses data.
@@ -80,6 +127,8 @@ pub enum Rival {
     /// It has the cluster's ID, and reuses its revisions.
     Clone,
     CloneWithBump,
+    /// It has the cluster ID and the bump that the next `Restore::Ours` will have.
+    Practice,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, VariantArray)]
@@ -115,19 +164,22 @@ impl Sequence {
         let mut random = Random::new(seed).split();
         let members = if random.one_in(2) { 3 } else { 1 };
         let encryption = *random.pick(Encryption::VARIANTS).unwrap();
-        let mut membership = Membership { size: members, stopped: Vec::new() };
+        let writer = *random.pick(Writer::VARIANTS.iter().chain(&[Writer::Managed])).unwrap();
+        let content = if random.one_in(4) { Content::Other } else { Content::Kubernetes };
+        let mut situation =
+            Situation { size: members, stopped: Vec::new(), writer, content, past: Vec::new() };
         let mut events = Vec::new();
         for _ in 0..random.within(2..=5) {
-            let possible = Event::all(membership.size).filter(|event| membership.allows(*event));
-            let weighted = possible.flat_map(|event| vec![event; event.weight(membership.size)]);
+            let possible = Event::all(situation.size).filter(|event| situation.allows(*event));
+            let weighted = possible.flat_map(|event| vec![event; situation.weight(event)]);
             let event = random.pick(weighted).unwrap();
-            membership.apply(event);
+            situation.apply(event);
             events.push(event);
         }
         let command = *random.pick(Recovery::VARIANTS.iter().chain(&[Recovery::Bare])).unwrap();
         let ending = random.one_in(3).then_some(command);
         let storage = if random.one_in(5) { Storage::Bucket } else { Storage::Nodes };
-        Self { seed, members, encryption, storage, events, ending }
+        Self { seed, members, encryption, storage, writer, content, events, ending }
     }
 }
 
@@ -144,13 +196,21 @@ impl Event {
             Self::PowerCut,
             Self::PowerCutLosingCommits,
             Self::PurgedLogs,
+            Self::BackupCreatedAgain,
+            Self::RivalReturns,
             Self::StartsEmpty,
+            Self::InstalledAgain,
+            Self::Supersede,
         ];
+        let second_writers_in = |place: &'static Place| {
+            Clock::VARIANTS.iter().map(move |clock| Self::SecondWriter(*place, *clock))
+        };
         let damage_of = |member| {
             MemberDamage::VARIANTS.iter().map(move |damage| Self::MemberDamage(member, *damage))
         };
         simple
             .into_iter()
+            .chain(Place::VARIANTS.iter().flat_map(second_writers_in))
             .chain(Restore::VARIANTS.iter().copied().map(Self::Restore))
             .chain(Rival::VARIANTS.iter().copied().map(Self::Rival))
             .chain(BackupDamage::VARIANTS.iter().copied().map(Self::BackupDamage))
@@ -169,45 +229,71 @@ impl Event {
         }
     }
 
-    fn weight(self, members: usize) -> usize {
-        match self {
-            Self::Restore(Restore::ByHand) | Self::RecorderRestarts => 12,
-            Self::MemberLags => 24,
-            Self::PurgedLogs => 16,
-            Self::Rival(_) | Self::StartsEmpty => 6,
-            Self::Restore(Restore::ByKeeper) | Self::BackupDamage(_) => 2,
-            Self::Restore(Restore::Ours | Restore::ByHandWithBump) => 4,
-            Self::MemberDamage(..) => 6_usize.div_ceil(members),
-            Self::Writes
-            | Self::Compaction
-            | Self::NightlyBackup
-            | Self::RecorderLeaves
-            | Self::NoSpace => 8,
-            Self::PowerCut | Self::PowerCutLosingCommits => 5,
-        }
+    /// Whether a foreign cluster writes among the backups.
+    fn is_foreign(self) -> bool {
+        matches!(self, Self::Rival(_) | Self::StartsEmpty | Self::InstalledAgain)
     }
 }
 
-/// What decides whether an event is possible.
-struct Membership {
+/// What decides whether an event is possible, and how likely.
+struct Situation {
     size: usize,
     stopped: Vec<usize>,
+    writer: Writer,
+    content: Content,
+    past: Vec<Event>,
 }
 
-impl Membership {
+impl Situation {
     fn allows(&self, event: Event) -> bool {
         let running = (0..self.size).filter(|member| !self.stopped.contains(member)).count();
-        match event {
+        let has_cause = match event {
             Event::MemberLags => running == 3,
             // A clone of one of three members would have no quorum.
-            Event::Rival(Rival::Clone | Rival::CloneWithBump) => self.size == 1 && running == 1,
-            _ => !event.needs_quorum() || running > self.size / 2,
+            Event::Rival(Rival::Clone | Rival::CloneWithBump | Rival::Practice) => self.size == 1,
+            Event::RivalReturns => self.past.iter().any(|past| matches!(past, Event::Rival(_))),
+            Event::BackupCreatedAgain => self.writer == Writer::External,
+            Event::InstalledAgain => self.content == Content::Kubernetes,
+            Event::Supersede => self.past.iter().any(|past| past.is_foreign()),
+            _ => true,
+        };
+        has_cause && (!event.needs_quorum() || running > self.size / 2)
+    }
+
+    /// An event that only matters after certain others is likely then, or few seeds would have it.
+    fn weight(&self, event: Event) -> usize {
+        let is_superseded = self.past.contains(&Event::Supersede);
+        let is_practised = self.past.contains(&Event::Rival(Rival::Practice));
+        match event {
+            Event::Supersede if !is_superseded => 100,
+            Event::RivalReturns if is_superseded => 100,
+            Event::Restore(Restore::Ours) if is_practised => 100,
+            Event::MemberLags | Event::BackupCreatedAgain => 24,
+            Event::PurgedLogs | Event::NightlyBackup => 16,
+            Event::Restore(Restore::ByHand) | Event::RecorderRestarts | Event::InstalledAgain => 12,
+            Event::Rival(_) | Event::StartsEmpty => 6,
+            Event::Restore(Restore::ByKeeper) => 3,
+            Event::BackupDamage(_) => 2,
+            Event::Restore(Restore::Ours | Restore::ByHandWithBump) => 6,
+            Event::SecondWriter(..) => 4,
+            Event::MemberDamage(..) => 6_usize.div_ceil(self.size),
+            Event::Writes
+            | Event::Compaction
+            | Event::RecorderLeaves
+            | Event::NoSpace
+            | Event::RivalReturns
+            | Event::Supersede => 8,
+            Event::PowerCut | Event::PowerCutLosingCommits => 5,
         }
     }
 
     fn apply(&mut self, event: Event) {
+        self.past.push(event);
         match event {
-            Event::Restore(Restore::ByKeeper) => *self = Self { size: 1, stopped: Vec::new() },
+            Event::Restore(Restore::ByKeeper) => {
+                self.size = 1;
+                self.stopped.clear();
+            }
             Event::Restore(_) => self.stopped.clear(),
             Event::MemberLags => self.stopped.push(0),
             Event::MemberDamage(member, _) => self.stopped.push(member),

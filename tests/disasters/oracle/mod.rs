@@ -7,12 +7,14 @@
 //! 3. What `verify` passes restores, and what `list` shows can be had.
 //! 4. A refusal names a step that works. No command refuses what a given source could answer.
 //! 5. A fragment is never preferred to a whole backup with more keys.
-//! 6. The user must choose a history only after a foreign cluster, or a restore by hand.
+//! 6. The user must choose a history only after a foreign cluster, or after a restore by hand that
+//!    etcd's status does not show (see `world/doubt.rs`). What the question shows is enough to choose.
 //!
 //! A command is not blamed for what none of its inputs shows:
 //!
 //! - To a command that gets only a backup, the newest history is the newest of which a manifest or
 //!   a segment is left.
+//! - Segments continue only their recorder's snapshots, and not those of a second writer.
 //! - A revision that several histories have means the newest of them, even if that one is damaged.
 //!   `list` must then say that the older window is to be had by its times.
 //! - A backup that does not overlap with a member's files may be of any history, whether it is ahead

@@ -10,10 +10,14 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 
+use super::doubt::Doubt;
 use crate::random::Random;
 use crate::sandbox::{entries, text};
 use crate::sequence::BackupDamage;
 use crate::truth::{StateId, Truth};
+
+/// The ID of a recorder's snapshot is this and the time in milliseconds.
+pub const RECORDER_RUN: &str = "auto-";
 
 #[derive(Default)]
 pub struct Backup {
@@ -25,8 +29,9 @@ pub struct Backup {
     pub foreign_snapshots: BTreeSet<String>,
     /// When the recorder has recorded a foreign cluster.
     pub foreign_times: Vec<Range<Timestamp>>,
-    /// The last history in which a foreign cluster has written here, or that was restored by hand.
-    pub doubted_in: Option<usize>,
+    pub doubt: Doubt,
+    /// The histories that the user has named in `supersedes`. The setting stays.
+    pub supersedes: Vec<String>,
     /// The files in which the test has flipped a bit.
     pub flipped: BTreeSet<PathBuf>,
     pub has_lost_files: bool,
@@ -45,8 +50,8 @@ pub struct Contents {
 struct Snapshot {
     file: PathBuf,
     manifest: PathBuf,
-    /// What `--history` takes for it.
-    history_name: String,
+    /// Only the recorder's own snapshots are continued by its segments.
+    is_of_recorder: bool,
     time: Timestamp,
     state: StateId,
 }
@@ -65,13 +70,8 @@ impl Backup {
         Self { dir, address, ..Self::default() }
     }
 
-    /// The names that the user's own snapshots have for `--history`, each with its true history. The
-    /// newest is first.
-    pub fn own_histories(&self, truth: &Truth) -> Vec<(String, usize)> {
-        let mut snapshots = self.snapshots(truth);
-        snapshots.sort_by_key(|snapshot| snapshot.time);
-        let names = snapshots.into_iter().rev();
-        names.map(|snapshot| (snapshot.history_name, truth.history_at(snapshot.time))).collect()
+    pub fn manifests(&self) -> BTreeSet<PathBuf> {
+        entries(&self.dir).into_iter().filter(|file| text(file).ends_with(".json")).collect()
     }
 
     pub fn has_rival(&self) -> bool {
@@ -108,7 +108,8 @@ impl Backup {
         truth: &Truth,
         random: &mut Random,
     ) -> Option<PathBuf> {
-        let snapshot = self.snapshots(truth).into_iter().max_by_key(|snapshot| snapshot.time);
+        let snapshots = self.snapshots(truth).into_iter().filter(|found| found.is_of_recorder);
+        let snapshot = snapshots.max_by_key(|snapshot| snapshot.time);
         let segments = self.segments(truth).into_iter();
         let segment = random.pick(segments.filter(|segment| segment.states.len() > 1));
         // Without the files that were stored after it, nothing tells a rival from a successor.
@@ -133,6 +134,7 @@ impl Backup {
     fn remove(&mut self, file: PathBuf) -> PathBuf {
         fs::remove_file(&file).unwrap();
         self.has_lost_files = true;
+        self.doubt.note_lost_file();
         file
     }
 
@@ -147,7 +149,7 @@ impl Backup {
     }
 
     fn snapshots(&self, truth: &Truth) -> Vec<Snapshot> {
-        let manifests = entries(&self.dir).into_iter().filter(|file| text(file).ends_with(".json"));
+        let manifests = self.manifests().into_iter();
         let is_own = |snapshot: &Snapshot| {
             let name = snapshot.file.file_name().unwrap().to_str().unwrap();
             !self.foreign_snapshots.contains(name) && !self.is_foreign_at(snapshot.time)
@@ -201,18 +203,14 @@ impl Snapshot {
         let json: serde_json::Value = serde_json::from_slice(&fs::read(&manifest).ok()?).ok()?;
         let file = manifest.with_file_name(json["object"].as_str()?);
         // A recorder may finish a snapshot after its etcd is gone. Its ID has the time of the start.
-        let time = match json["id"].as_str()?.strip_prefix("auto-") {
+        // The time of the file is right even if the writer's clock is not.
+        let started = json["id"].as_str()?.strip_prefix(RECORDER_RUN);
+        let time = match started {
             Some(millis) => Timestamp::from_millisecond(millis.parse().unwrap()).unwrap(),
             None => file.metadata().ok()?.modified().unwrap().try_into().unwrap(),
         };
         let state = truth.state_at(truth.history_at(time), json["revision"].as_i64()?)?;
-        let history_name = format!(
-            "{}-{}.{}",
-            json["clusterID"].as_str()?,
-            json["lineage"].as_i64()?.max(1),
-            json["history"].as_i64().unwrap_or(0)
-        );
-        Some(Self { file, manifest, history_name, time, state })
+        Some(Self { file, manifest, is_of_recorder: started.is_some(), time, state })
     }
 
     /// Its own state, and all that follow without a gap in the series in which it was taken.
@@ -222,6 +220,9 @@ impl Snapshot {
         unusable: &BTreeSet<PathBuf>,
         truth: &Truth,
     ) -> Vec<StateId> {
+        if !self.is_of_recorder {
+            return vec![self.state];
+        }
         let tag = segments
             .iter()
             .filter(|segment| truth.history_at(segment.time) == truth.history_at(self.time))

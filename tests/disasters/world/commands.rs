@@ -1,7 +1,6 @@
 //! Runs the operator's commands, and keeps their output in the journal.
 
 use super::World;
-use super::backup::Backup;
 use super::node::Node;
 use crate::journal::Violation;
 use crate::sandbox::{Answer, text};
@@ -22,18 +21,13 @@ const READERS: [&str; 4] = ["snapshot get", "snapshot restore", "recover from-sn
 const WITHOUT_IDENTITY: [&str; 3] = ["snapshot save", "recover inspect", "recover from-survivor"];
 
 impl World<'_> {
-    /// Runs a command such as `snapshot get`, with the private key if it needs one. If that asks for
-    /// a history, the user names the last one that they have worked with.
+    /// Runs a command such as `snapshot get`. If that asks for a history, the user chooses one by
+    /// what the question shows.
     pub fn ask(&self, command: &str, args: &[impl AsRef<str>]) -> Answer {
-        let mut line = Vec::from_iter(command.split(' '));
-        if self.encryption == Encryption::Encrypted && !WITHOUT_IDENTITY.contains(&command) {
-            line.extend(["--identity", KEY_FILE]);
-        }
-        let flags_at = line.len();
-        line.extend(args.iter().map(AsRef::as_ref));
-        let answer = self.run(command, &line);
+        let args = Vec::from_iter(args.iter().map(AsRef::as_ref));
+        let answer = self.run_with_key(command, &args);
         let is_question = !answer.is_success() && answer.asks_for_history();
-        let source = self.backups().into_iter().find(|backup| line.contains(&&*backup.address));
+        let source = self.backups().into_iter().find(|backup| args.contains(&&*backup.address));
         let Some(backup) = source.filter(|_| is_question && READERS.contains(&command)) else {
             return answer;
         };
@@ -42,26 +36,23 @@ impl World<'_> {
         if !(is_about_moment && backup.has_foreign_history()) {
             self.require_doubt(backup);
         }
-        let mut own = backup.own_histories(&self.truth).into_iter().map(|(name, _)| name);
-        let offered = own.find(|name| answer.stderr.contains(&format!("--history {name}")));
-        let Some(name) = offered.filter(|_| !line.contains(&"--history")) else { return answer };
+        let choice = self.choose_history(&answer).filter(|_| !args.contains(&"--history"));
+        let Some(choice) = choice else { return answer };
         self.journal.count("step --history");
         let question = self.journal.prepend("");
-        line.splice(flags_at..flags_at, ["--history", &name]);
-        let answer = self.run(command, &line);
+        let answer = self.run_with_key(command, &[&["--history", &*choice.own], &*args].concat());
         self.journal.prepend(&question);
         answer
     }
 
-    /// The last command has asked for a history. An ordinary restore raises no doubt, and ends all.
-    pub fn require_doubt(&self, backup: &Backup) {
-        let own = backup.own_histories(&self.truth);
-        let mut restored =
-            own.iter().filter(|(_, history)| self.ordinary_restores.contains(history));
-        let is_due = backup
-            .doubted_in
-            .is_some_and(|doubted| restored.all(|(_, history)| *history <= doubted));
-        self.journal.require(is_due, Violation::NeedlessQuestion, "there is only one latest state");
+    /// Runs a command, with the private key if it needs one.
+    pub(super) fn run_with_key(&self, command: &str, args: &[&str]) -> Answer {
+        let mut line = Vec::from_iter(command.split(' '));
+        if self.encryption == Encryption::Encrypted && !WITHOUT_IDENTITY.contains(&command) {
+            line.extend(["--identity", KEY_FILE]);
+        }
+        line.extend(args);
+        self.run(command, &line)
     }
 
     /// Runs exactly this line, which starts with the command.

@@ -1,69 +1,93 @@
 //! Clusters that write among the backups, although the user never works with them.
 
 use std::fs;
+use std::path::PathBuf;
 
 use etcd_operator_test_etcd::Timeouts;
-use jiff::Timestamp;
 
 use super::World;
+use super::author::{Author, new_uid};
 use super::client::Client;
-use super::recorder::{Recorder, until_next_second};
-use super::restore::bump_flags;
+use super::restore::{bump_flags, bump_of};
+use super::snapshots::Stored;
+use super::user::leave_gap;
 use super::workload::Workload;
+use crate::journal::Violation;
 use crate::poll::wait_for;
-use crate::sandbox::entries;
-use crate::sequence::Rival;
+use crate::sequence::{Place, Rival, Writer};
+
+/// A cluster that is installed again may pass the lost one's revision, unless that is above this.
+const REACHABLE_REVISION: i64 = 200;
+
+/// A copy of the cluster, which runs on the spare node.
+pub struct RivalCluster {
+    /// Where its data directory is while it does not run.
+    disk: PathBuf,
+    membership: Vec<String>,
+    author: Author,
+}
+
+/// What the members have in place of their data.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Blank {
+    Empty,
+    /// A new installation of Kubernetes and of the operator.
+    Installed,
+}
 
 impl World<'_> {
-    /// The cluster stores more afterwards. Otherwise nothing would tell a rival from a successor.
     pub(super) fn run_rival(&mut self, rival: Rival) {
-        let is_recording = matches!(self.recorder, Recorder::Running(_));
-        let meets_recorder = is_recording && !self.random.one_in(3);
-        if meets_recorder {
-            self.wait_for_recorder();
+        let meets_recorder = self.is_recording() && !self.random.one_in(3);
+        let place = if meets_recorder { Place::Continuous } else { Place::Nightly };
+        let is_clone = matches!(rival, Rival::Clone | Rival::CloneWithBump);
+        let lineage = if is_clone { self.lineage } else { self.lineage + 1 };
+        let membership = if rival == Rival::Rehearsal {
+            let token = self.random.within(1000..=1 << 30) as u64;
+            self.spare.membership_flags(std::slice::from_ref(&self.spare), token)
         } else {
-            self.take_nightly_backup();
-        }
-        let membership = match rival {
-            Rival::Rehearsal => {
-                let token = self.random.within(1000..=1 << 30) as u64;
-                self.spare.membership_flags(std::slice::from_ref(&self.spare), token)
-            }
-            Rival::Clone | Rival::CloneWithBump => {
-                self.members[0].membership_flags(&self.members, self.lineage)
-            }
+            self.members[0].membership_flags(&self.members, lineage)
         };
         let mut flags = membership.clone();
-        if rival != Rival::Clone {
-            flags.extend(bump_flags(1_000_000_000));
+        match rival {
+            Rival::Clone => {}
+            Rival::Rehearsal | Rival::CloneWithBump => flags.extend(bump_flags(1_000_000_000)),
+            Rival::Practice => flags.extend(bump_flags(bump_of(lineage))),
         }
         let source = self.random.pick(&self.saved).unwrap().file.clone();
-        self.run_etcdutl(&source, &self.spare.data_dir(), &flags);
+        let disk = self.sandbox.new_path("rival");
+        self.run_etcdutl(&source, &disk, &flags);
+        // The operator in a clone would record too, and no time would tell whose a segment is.
+        let writer = if meets_recorder && is_clone { Writer::Command } else { self.writer };
+        let author = Author { writer, lineage, ..self.author(place) };
+        self.rival = Some(RivalCluster { disk, membership, author });
+        self.run_rival_again();
+    }
+
+    /// The cluster stores more afterwards. Otherwise nothing would tell a rival from a successor.
+    pub(super) fn run_rival_again(&mut self) {
+        let rival = self.rival.take().unwrap();
+        let place = rival.author.place;
+        self.journal.event(format!("  into {place:?}"));
+        self.back_up(place);
+
+        let began = leave_gap();
+        fs::rename(&rival.disk, self.spare.data_dir()).unwrap();
+        let membership = rival.membership.clone();
         let etcd = self.spare.start_etcd(self.sandbox, membership, Timeouts::SoleVoter);
         let count = self.random.within(2..=24);
         self.write_foreign(&etcd.client, count);
-
-        let backup = if meets_recorder { &self.continuous } else { &self.nightly };
-        self.journal.event(format!("  into {}", backup.address));
-        let file = self.save_snapshot(backup, &[self.spare.client_url()]);
+        self.save_foreign_snapshot(&rival.author.clone().in_copy(&self.spare, &etcd.client));
         drop(etcd);
-        fs::remove_dir_all(self.spare.data_dir()).unwrap();
-        let backup = if meets_recorder { &mut self.continuous } else { &mut self.nightly };
-        backup.foreign_snapshots.insert(file);
-        backup.doubted_in = Some(self.truth.newest_history());
+        fs::rename(self.spare.data_dir(), &rival.disk).unwrap();
+        self.rival = Some(rival);
+        self.foreign_runs.push(began..leave_gap());
 
-        // A snapshot is known to have been taken only by the end of its second.
-        until_next_second();
         self.write_and_save();
-        if meets_recorder {
-            self.wait_for_recorder();
-        } else {
-            self.take_nightly_backup();
-        }
+        self.back_up(place);
     }
 
-    pub(super) fn start_empty(&mut self) {
-        let was_recording = matches!(self.recorder, Recorder::Running(_));
+    pub(super) fn run_blank_cluster(&mut self, blank: Blank) {
+        let was_recording = self.is_recording();
         self.take_nightly_backup();
         self.wait_for_recorder();
         self.cut_power();
@@ -74,20 +98,32 @@ impl World<'_> {
             fs::rename(mounted, aside).unwrap();
         }
 
-        let began = Timestamp::now();
-        self.start_processes(&[]);
-        let empty = self.members.iter().find(|node| node.etcd.is_some()).unwrap().connect();
-        self.write_foreign(&empty, 1);
-        let file = self.save_snapshot(&self.nightly, &self.client_urls());
-        self.nightly.foreign_snapshots.insert(file);
-        self.nightly.doubted_in = Some(self.truth.newest_history());
-        if was_recording {
-            self.record_empty_etcd();
-            self.continuous.foreign_times.push(began..Timestamp::now());
-            self.continuous.doubted_in = Some(self.truth.newest_history());
+        let began = leave_gap();
+        let (lineage, uid) = match blank {
+            Blank::Empty => (self.lineage, self.uid.clone()),
+            Blank::Installed => (1, new_uid()),
+        };
+        self.start_processes(lineage, &[]);
+        let cluster_id = self.fill_blank_cluster(blank);
+        let [nightly, continuous] = [Place::Nightly, Place::Continuous].map(|place| Author {
+            lineage,
+            uid: uid.clone(),
+            cluster_id,
+            ..self.author(place)
+        });
+        // With two snapshots of the blank cluster, the retention has no room left for the lost one's.
+        for _ in 0..2 {
+            let has_warning = self.save_foreign_snapshot(&nightly).has_warning;
+            self.journal.require(has_warning, Violation::NoWarning, "this etcd is blank");
         }
-
+        if was_recording {
+            self.record_blank_cluster(&continuous);
+        }
         self.kill_members();
+        let run = began..leave_gap();
+        self.continuous.foreign_times.extend(was_recording.then(|| run.clone()));
+        self.foreign_runs.push(run);
+
         for (mounted, aside) in &disks {
             // A member that is off has no new directory.
             let _ = fs::remove_dir_all(mounted);
@@ -95,15 +131,41 @@ impl World<'_> {
         }
     }
 
-    fn record_empty_etcd(&mut self) {
-        let manifests = |world: &Self| {
-            let files = entries(&world.continuous.dir).into_iter();
-            files.filter(|file| file.extension().is_some_and(|end| end == "json")).max()
-        };
-        let before = manifests(self);
-        let recorder = self.spawn_recorder();
-        let has_new = || (manifests(self) != before).then_some(());
-        wait_for("a snapshot of the empty etcd", || recorder.log(), has_new);
+    /// Returns its cluster ID.
+    fn fill_blank_cluster(&mut self, blank: Blank) -> u64 {
+        let client = self.running_members().next().unwrap().connect();
+        if blank == Blank::Installed {
+            Workload::create_etcd_cluster(&client);
+            Workload::create_kube_system(&client, &new_uid());
+            let lost = self.truth.revision(self.truth.newest());
+            let overtakes = lost <= REACHABLE_REVISION && !self.random.one_in(3);
+            let mut workload = Workload::foreign(self.random.split());
+            while overtakes && client.header().revision() <= lost {
+                workload.write(&client, 10);
+            }
+        }
+        self.write_foreign(&client, 1);
+        client.header().cluster_id()
+    }
+
+    fn record_blank_cluster(&mut self, author: &Author) {
+        let before = self.continuous.manifests();
+        let recorder = self.spawn_recorder(author);
+        let has_new = || (self.continuous.manifests() != before).then_some(());
+        wait_for("a snapshot of the blank cluster", || recorder.log(), has_new);
+        self.continuous.doubt.note_foreign_write(author.cluster_id);
+    }
+
+    fn save_foreign_snapshot(&mut self, author: &Author) -> Stored {
+        let latest = |world: &Self| world.backup(author.place).contents(&world.truth).latest;
+        let before = latest(self);
+        let stored = self.save_snapshot(author);
+        let backup = self.backup_mut(author.place);
+        backup.foreign_snapshots.insert(stored.file_name.clone());
+        backup.doubt.note_foreign_write(author.cluster_id);
+        let why = "its retention has removed the cluster's last backup";
+        self.journal.require(latest(self) >= before, Violation::LostWrite, why);
+        stored
     }
 
     fn write_foreign(&mut self, client: &Client, count: usize) {

@@ -2,27 +2,35 @@
 //!
 //! After each batch of requests, every new revision is read from etcd into the [`Truth`].
 
+mod author;
 pub mod backup;
 mod client;
 pub mod commands;
+mod doubt;
 mod foreign;
 pub mod node;
+mod operator;
 mod purge;
 mod recorder;
 mod restore;
+mod snapshots;
+mod user;
 pub mod workload;
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use etcd_client::CompactionOptions;
 use etcd_operator_bed::stores::{BUCKET, ID, SECRET, Server};
 use etcd_operator_test_etcd::{Timeouts, elect};
+use jiff::Timestamp;
 
 use self::backup::Backup;
 use self::client::{Client, tolerate};
+use self::foreign::{Blank, RivalCluster};
 use self::node::{Data, Node, PORTS_PER_NODE};
 use self::recorder::Recorder;
 use self::workload::Workload;
@@ -31,7 +39,7 @@ use crate::journal::Journal;
 use crate::pki::Ca;
 use crate::random::Random;
 use crate::sandbox::{Sandbox, text};
-use crate::sequence::{Encryption, Event, Sequence, Storage};
+use crate::sequence::{Content, Encryption, Event, Place, Restore, Sequence, Storage, Writer};
 use crate::truth::{StateId, Truth};
 
 /// The index of the node that is no member.
@@ -57,11 +65,20 @@ pub struct World<'a> {
     /// reject. A salvage may be in doubt about that.
     pub has_ambiguous_request: bool,
     pub storage: Storage,
-    /// The histories that a restore by the operator's commands has begun.
-    ordinary_restores: BTreeSet<usize>,
+    /// The restore that has begun the newest history.
+    last_restore: Option<Restore>,
+    /// When a foreign cluster has run. The user knows that.
+    foreign_runs: Vec<Range<Timestamp>>,
+    /// The last rival, which may run again.
+    rival: Option<RivalCluster>,
+    writer: Writer,
+    /// The UID that the operator writes into the cluster's backups.
+    uid: String,
     encryption: Encryption,
     recorder: Recorder,
-    _bucket: Option<Server>,
+    /// The cluster ID that etcd had when the recorder started.
+    recorded_cluster_id: u64,
+    bucket: Option<Server>,
     slow_starts: Cell<usize>,
     lineage: u64,
     cluster_id: u64,
@@ -86,6 +103,9 @@ impl<'a> World<'a> {
         world.start_members();
         world.register_members();
         Workload::create_etcd_cluster(client(&world.members));
+        if sequence.content == Content::Kubernetes {
+            Workload::create_kube_system(client(&world.members), &author::new_uid());
+        }
         world.write_and_save();
         world.restart_recorder();
         world.write_and_save();
@@ -105,6 +125,20 @@ impl<'a> World<'a> {
     /// The directories of backups.
     pub fn backups(&self) -> Vec<&Backup> {
         [&self.continuous, &self.nightly].into_iter().filter(|backup| backup.dir.exists()).collect()
+    }
+
+    fn backup(&self, place: Place) -> &Backup {
+        match place {
+            Place::Continuous => &self.continuous,
+            Place::Nightly => &self.nightly,
+        }
+    }
+
+    fn backup_mut(&mut self, place: Place) -> &mut Backup {
+        match place {
+            Place::Continuous => &mut self.continuous,
+            Place::Nightly => &mut self.nightly,
+        }
     }
 
     fn new(
@@ -143,8 +177,13 @@ impl<'a> World<'a> {
             saved: Vec::new(),
             has_ambiguous_request: false,
             storage: sequence.storage,
-            ordinary_restores: BTreeSet::new(),
-            _bucket: bucket,
+            last_restore: None,
+            foreign_runs: Vec::new(),
+            rival: None,
+            writer: sequence.writer,
+            uid: author::new_uid(),
+            recorded_cluster_id: 0,
+            bucket,
             encryption: sequence.encryption,
             recorder: Recorder::Away,
             slow_starts: Cell::new(0),
@@ -155,7 +194,7 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Returns false if the event has found nothing to damage.
+    /// Returns false if the event has found nothing to damage, or no question to settle.
     fn play(&mut self, event: Event) -> bool {
         if event.needs_quorum() {
             self.start_members();
@@ -168,6 +207,8 @@ impl<'a> World<'a> {
                 self.take_nightly_backup();
                 self.write_and_save();
             }
+            Event::SecondWriter(place, clock) => self.run_second_writer(place, clock),
+            Event::BackupCreatedAgain => self.create_backups_again(),
             Event::Restore(method) => self.restore(method),
             Event::RecorderLeaves => {
                 self.dismiss_recorder();
@@ -198,7 +239,10 @@ impl<'a> World<'a> {
             }
             Event::PurgedLogs => self.purge_logs(),
             Event::Rival(rival) => self.run_rival(rival),
-            Event::StartsEmpty => self.start_empty(),
+            Event::RivalReturns => self.run_rival_again(),
+            Event::StartsEmpty => self.run_blank_cluster(Blank::Empty),
+            Event::InstalledAgain => self.run_blank_cluster(Blank::Installed),
+            Event::Supersede => return self.settle_questions(),
             Event::MemberDamage(member, damage) => {
                 self.stop_member(member);
                 return self.members[member].damage(damage, &mut self.random.split());
@@ -208,8 +252,12 @@ impl<'a> World<'a> {
         true
     }
 
+    fn running_members(&self) -> impl Iterator<Item = &Node> {
+        self.members.iter().filter(|node| node.etcd.is_some())
+    }
+
     fn is_serving(&self) -> bool {
-        self.members.iter().filter(|node| node.etcd.is_some()).count() > self.members.len() / 2
+        self.running_members().count() > self.members.len() / 2
     }
 
     fn start_members(&mut self) {
@@ -217,15 +265,15 @@ impl<'a> World<'a> {
     }
 
     fn start_members_with(&mut self, extra_flags: &[&str]) {
-        self.start_processes(extra_flags);
+        self.start_processes(self.lineage, extra_flags);
         self.read_new_states();
-        self.members.iter().filter(|node| node.etcd.is_some()).for_each(Node::trim_log);
+        self.running_members().for_each(Node::trim_log);
     }
 
-    fn start_processes(&mut self, extra_flags: &[&str]) {
+    fn start_processes(&mut self, lineage: u64, extra_flags: &[&str]) {
         let timeouts = Timeouts::for_voters(self.members.len());
         for index in 0..self.members.len() {
-            let mut flags = self.members[index].membership_flags(&self.members, self.lineage);
+            let mut flags = self.members[index].membership_flags(&self.members, lineage);
             flags.extend(extra_flags.iter().map(ToString::to_string));
             let node = &mut self.members[index];
             if node.etcd.is_none() && !node.data.is_off {

@@ -1,6 +1,5 @@
 //! Makes etcd purge the first file of its log, as it has on every member of some age.
 
-use super::node::Node;
 use super::workload::Workload;
 use super::{World, client};
 use crate::poll::wait_for;
@@ -33,9 +32,5 @@ impl World<'_> {
         }
         self.resume_recorder();
         self.write_and_save();
-    }
-
-    fn running_members(&self) -> impl Iterator<Item = &Node> {
-        self.members.iter().filter(|node| node.etcd.is_some())
     }
 }

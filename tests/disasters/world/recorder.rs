@@ -1,16 +1,14 @@
-//! The events of the backups, which `snapshot save` writes with and without `--continuous`.
+//! The events of the continuous backup.
 
-use jiff::Timestamp;
+use std::cell::RefCell;
 
 use super::World;
-use super::backup::Backup;
-use super::commands::RECIPIENT;
-use super::node::Node;
+use super::author::Author;
+use super::operator::OperatorRecorder;
 use crate::journal::Violation;
 use crate::poll::wait_for;
-use crate::sandbox::{Process, entries, text};
-use crate::sequence::{BackupDamage, Encryption};
-use crate::wait::until;
+use crate::sandbox::{Process, entries};
+use crate::sequence::{BackupDamage, Place, Writer};
 
 /// `snapshot save` gives etcd a few seconds to answer its first requests, which may be too few on a
 /// busy machine. A sequence starts it again at most so many times.
@@ -19,23 +17,63 @@ const SLOW_STARTS: usize = 10;
 const UNREACHABLE: [&str; 3] = ["no response within", "Connection refused", "transport error"];
 
 pub enum Recorder {
-    Running(Process),
+    Running(Running),
     /// It starts again with the members.
     Interrupted,
     Away,
 }
 
+/// A recorder that is killed when it is dropped.
+pub enum Running {
+    Command(Process),
+    Operator(Box<OperatorRecorder>),
+}
+
+impl Running {
+    pub fn log(&self) -> String {
+        match self {
+            Self::Command(process) => process.log(),
+            Self::Operator(recorder) => format!("{:?}", recorder.status()),
+        }
+    }
+
+    fn has_exited(&mut self) -> bool {
+        match self {
+            Self::Command(process) => process.has_exited(),
+            Self::Operator(_) => false,
+        }
+    }
+}
+
 impl World<'_> {
+    pub(super) fn is_recording(&self) -> bool {
+        matches!(self.recorder, Recorder::Running(_))
+    }
+
     pub(super) fn restart_recorder(&mut self) {
         self.interrupt_recorder();
-        self.recorder = Recorder::Running(self.spawn_recorder());
+        self.recorder = Recorder::Running(self.spawn_recorder(&self.author(Place::Continuous)));
+        self.recorded_cluster_id = self.cluster_id;
         self.wait_for_recorder();
     }
 
-    pub(super) fn spawn_recorder(&self) -> Process {
+    /// Restarts the recorder with changed settings, for which it must take a snapshot.
+    pub(super) fn restart_recorder_for_snapshot(&mut self) {
+        self.interrupt_recorder();
+        let before = self.continuous.manifests();
+        self.restart_recorder();
+        let Recorder::Running(recorder) = &self.recorder else { return };
+        let has_new = || (self.continuous.manifests() != before).then_some(());
+        wait_for("a snapshot with the new settings", || recorder.log(), has_new);
+    }
+
+    pub(super) fn spawn_recorder(&self, author: &Author) -> Running {
+        if author.writer != Writer::Command {
+            return Running::Operator(Box::new(self.record_as_operator(author)));
+        }
         let mut args = Vec::from(["snapshot", "save", "--continuous"].map(String::from));
-        args.extend(self.save_args(&self.continuous, &self.client_urls()));
-        self.sandbox.spawn(&crate::operator(), &args)
+        args.extend(self.save_args(author));
+        Running::Command(self.sandbox.spawn(&crate::operator(), &args))
     }
 
     pub(super) fn resume_recorder(&mut self) {
@@ -45,7 +83,7 @@ impl World<'_> {
     }
 
     pub(super) fn interrupt_recorder(&mut self) {
-        if matches!(self.recorder, Recorder::Running(_)) {
+        if self.is_recording() {
             self.recorder = Recorder::Interrupted;
         }
     }
@@ -60,43 +98,31 @@ impl World<'_> {
         if !self.is_serving() {
             return;
         }
-        let Recorder::Running(process) = &mut self.recorder else { return };
+        let Recorder::Running(recorder) = &mut self.recorder else { return };
+        let recorder = RefCell::new(recorder);
         let dir = &self.continuous.dir;
-        let files = || format!("{:#?}", [entries(dir), entries(&dir.join("history"))]);
-        let contents = wait_for("the recorder", files, || {
+        let context = || {
+            let files = [entries(dir), entries(&dir.join("history"))];
+            format!("{files:#?}\n{}", recorder.borrow().log())
+        };
+        let contents = wait_for("the recorder", context, || {
             let contents = self.continuous.contents(&self.truth);
             let has_arrived = contents.apparent.contains(&self.truth.newest());
-            (has_arrived || process.has_exited()).then_some(contents)
+            (has_arrived || recorder.borrow_mut().has_exited()).then_some(contents)
         });
         self.recorded.extend(contents.restorable);
-        if process.has_exited() {
-            let log = process.log();
-            if self.excuse_slow_start(&log) {
-                return self.restart_recorder();
-            }
-            self.journal.command("snapshot save", log);
-            self.journal.violation(Violation::RecorderGaveUp, "the cluster is serving");
-            self.recorder = Recorder::Away;
+        let recorder = recorder.into_inner();
+        if !recorder.has_exited() {
+            return self.note_own_backup(Place::Continuous);
         }
-    }
-
-    pub(super) fn take_nightly_backup(&self) {
-        self.save_snapshot(&self.nightly, &self.client_urls());
-    }
-
-    /// Returns the name of the new file.
-    pub(super) fn save_snapshot(&self, backup: &Backup, endpoints: &[String]) -> String {
-        // A manifest has whole seconds, and no real restore fits between two backups of one second.
-        until_next_second();
-        let mut args = self.save_args(backup, endpoints);
-        args.push("--output=json".into());
-        loop {
-            let answer = self.ask("snapshot save", &args);
-            if answer.is_success() {
-                return answer.json()[0]["manifest"]["object"].as_str().unwrap().into();
-            }
-            assert!(self.excuse_slow_start(&answer.stderr), "no backup was taken");
+        let log = recorder.log();
+        // A service may exit when etcd gets another ID, because it is then started again.
+        if self.recorded_cluster_id != self.cluster_id || self.excuse_slow_start(&log) {
+            return self.restart_recorder();
         }
+        self.journal.command("snapshot save", log);
+        self.journal.violation(Violation::RecorderGaveUp, "the cluster is serving");
+        self.recorder = Recorder::Away;
     }
 
     /// Returns whether there was a file to damage.
@@ -113,7 +139,7 @@ impl World<'_> {
 
     /// Whether a failed command may be started again, because etcd has never responded. The next
     /// event may have killed etcd before or during the first request.
-    fn excuse_slow_start(&self, log: &str) -> bool {
+    pub(super) fn excuse_slow_start(&self, log: &str) -> bool {
         self.slow_starts.set(self.slow_starts.get() + 1);
         self.journal.count("failed start of snapshot save");
         let first_report = log.lines().find(|line| !line.starts_with("Warning: "));
@@ -121,30 +147,4 @@ impl World<'_> {
             && UNREACHABLE.iter().any(|symptom| log.contains(symptom))
             && self.slow_starts.get() <= SLOW_STARTS
     }
-
-    pub(super) fn client_urls(&self) -> Vec<String> {
-        self.members.iter().map(Node::client_url).collect()
-    }
-
-    fn save_args(&self, backup: &Backup, endpoints: &[String]) -> Vec<String> {
-        std::fs::create_dir_all(&backup.dir).unwrap();
-        let pki = self.spare.paths.pki();
-        let mut args = vec![
-            backup.address.clone(),
-            format!("--root={}", text(&self.spare.root)),
-            format!("--endpoints={}", endpoints.join(",")),
-            format!("--cacert={}/ca.crt", text(&pki)),
-            format!("--cert={}/client.crt", text(&pki)),
-            format!("--key={}/client.key", text(&pki)),
-        ];
-        if self.encryption == Encryption::Encrypted {
-            args.push(format!("--recipient={RECIPIENT}"));
-        }
-        args
-    }
-}
-
-pub(super) fn until_next_second() {
-    let second = Timestamp::now().as_second();
-    until("the next second", || Timestamp::now().as_second() > second);
 }

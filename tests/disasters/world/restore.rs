@@ -10,7 +10,7 @@ use etcd_operator_test_etcd::etcd_bin;
 use super::node::{Data, Node};
 use super::{World, client};
 use crate::sandbox::text;
-use crate::sequence::Restore;
+use crate::sequence::{Restore, Writer};
 use crate::truth::StateId;
 
 /// What is restored.
@@ -28,14 +28,7 @@ impl World<'_> {
         self.journal.event(format!("  to {}", self.truth.describe(moment.state)));
         self.replace_data(method, &moment);
         self.truth.restore(moment.state);
-        let history = self.truth.newest_history();
-        match method {
-            Restore::Ours | Restore::ByKeeper => _ = self.ordinary_restores.insert(history),
-            Restore::ByHand | Restore::ByHandWithBump => {
-                self.continuous.doubted_in = Some(history);
-                self.nightly.doubted_in = Some(history);
-            }
-        }
+        self.last_restore = Some(method);
         self.has_ambiguous_request = false;
         self.members.iter_mut().for_each(|node| node.data = Data::restored(moment.state));
         self.start_members();
@@ -44,8 +37,8 @@ impl World<'_> {
 
         let old_cluster = self.cluster_id;
         self.register_members();
-        // The agent starts a new recorder for a new cluster ID. Otherwise the old one runs on.
-        if self.cluster_id != old_cluster {
+        // The operator starts a new recorder for a new cluster ID. Otherwise the old one runs on.
+        if self.cluster_id != old_cluster && self.writer != Writer::Command {
             self.interrupt_recorder();
         }
         // Two batches often take the new history past the last revision of the old one.
@@ -99,7 +92,7 @@ impl World<'_> {
             args.push(remove_data(node));
             args.extend([format!("--etcdutl={}", text(&etcd_bin("etcdutl"))), "--".into()]);
             args.extend(node.membership_flags(&self.members, self.lineage));
-            args.extend(bump_flags(1_000_000_000 << self.lineage));
+            args.extend(bump_flags(bump_of(self.lineage)));
             assert!(self.ask("snapshot restore", &args).is_success(), "the restore has failed");
         }
     }
@@ -143,6 +136,11 @@ impl World<'_> {
 fn remove_data(node: &Node) -> String {
     std::fs::remove_dir_all(node.data_dir()).unwrap();
     text(&node.data_dir()).into()
+}
+
+/// The bump of the restore that begins a lineage. It exceeds all earlier revisions.
+pub(super) fn bump_of(lineage: u64) -> u64 {
+    1_000_000_000 << lineage
 }
 
 pub(super) fn bump_flags(bump: u64) -> [String; 2] {

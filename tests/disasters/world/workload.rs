@@ -16,6 +16,7 @@ const ETCD_CLUSTER: [&str; 2] = [
     "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd",
     r#"{"metadata": {"namespace": "kube-system", "name": "kube-etcd"}, "spec": {"selfHosted": {}}}"#,
 ];
+const KUBE_SYSTEM_KEY: &str = "/registry/namespaces/kube-system";
 /// No lease expires during a test.
 const LEASE_SECONDS: i64 = 86_400;
 
@@ -45,6 +46,14 @@ impl Workload {
     pub fn create_etcd_cluster(client: &Client) {
         let [key, object] = ETCD_CLUSTER;
         client.call(async |mut etcd| etcd.put(key, object, None).await);
+    }
+
+    /// Stores the Namespace as an API server does: in protobuf, inside a `runtime.Unknown`.
+    pub fn create_kube_system(client: &Client, uid: &str) {
+        let kind = [field(1, b"v1"), field(2, b"Namespace")].concat();
+        let metadata = [field(1, b"kube-system"), field(5, uid.as_bytes())].concat();
+        let object = [b"k8s\0".to_vec(), field(1, &kind), field(2, &field(1, &metadata))].concat();
+        client.call(async |mut etcd| etcd.put(KUBE_SYSTEM_KEY, object.clone(), None).await);
     }
 
     /// Adds an entry of this size to the log, and changes no key.
@@ -136,6 +145,11 @@ impl Workload {
         let sizes = if self.random.one_in(12) { 8200..=12_000 } else { 0..=900 };
         format!("{VALUE_PREFIX}{}-{}", self.values_made, "x".repeat(self.random.within(sizes)))
     }
+}
+
+/// A field of a protobuf message, with less than 128 bytes.
+fn field(number: u8, content: &[u8]) -> Vec<u8> {
+    [&[(number << 3) | 2, content.len() as u8], content].concat()
 }
 
 fn send(client: &Client, transaction: &Txn) {
