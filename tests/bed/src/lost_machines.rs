@@ -36,6 +36,23 @@ impl Bed {
         Ok(blank)
     }
 
+    /// Gives the machines of the control plane new, blank disks. The machines keep their names and
+    /// addresses, and are off. Only their logs stay, in `var/log/wiped`, so that a failed test has them.
+    pub fn wipe_control_plane(&self) -> Result<()> {
+        let nodes = self.options().all();
+        self.power_cut(&nodes)?;
+        let store = images::seed(&self.layout, &binaries::build(&self.layout, self.options())?)?;
+        let kept_logs = self.layout.path("nodes/kept-logs");
+        for node in &nodes {
+            let logs = self.layout.disk(node, "var/log");
+            fs::rename(&logs, &kept_logs).at(&logs)?;
+            node::create_disk(&self.layout, self.options(), node, &store)?;
+            fs::rename(&kept_logs, logs.join("wiped")).at(&kept_logs)?;
+            progress(format!("{} is wiped", node.name));
+        }
+        Ok(())
+    }
+
     /// Starts a blank machine that reaches the host, but neither the cluster nor its load balancer.
     pub fn add_spare(&mut self) -> Result<Node> {
         self.state.options.spares += 1;

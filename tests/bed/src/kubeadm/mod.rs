@@ -30,8 +30,8 @@ const CRI_SERVES: &str = "head -c 5 /dev/zero | curl -sS --noproxy '*' --max-tim
 const BOOT_LIMIT: Duration = Duration::from_secs(600);
 
 impl Bed {
-    /// Runs `kubeadm init` on the first node, and `kubeadm join` on the others.
-    pub(crate) fn create_with_kubeadm(&self) -> Result<()> {
+    /// Switches the blank machines on, and runs `kubeadm init` on the first, and `kubeadm join` on the others.
+    pub fn create_with_kubeadm(&self) -> Result<()> {
         if self.options().secrets == Secrets::Encrypted {
             self.write_encryption_keys(1)?;
         }
