@@ -1,10 +1,12 @@
 //! All machines of the control plane are lost, and `rebuild` brings the cluster back from a bucket.
 //!
-//! The scenarios are `three_nodes`, `twice`, `rehearsed` and `pivoted`. The other modules are their parts.
+//! The scenarios are `three_nodes`, `twice`, `rehearsed`, `installed_again` and `pivoted`. The other
+//! modules are their parts.
 
 pub(crate) mod bucket;
 mod checks;
 pub(crate) mod command;
+mod installed_again;
 mod pivoted;
 mod rehearsed;
 pub(crate) mod secrets;
