@@ -162,7 +162,7 @@ fn choices() -> Vec<Named> {
             Sequence { writer: Command, events: vec![InstalledAgain], ..managed() },
         ),
         (
-            "a-restored-cluster-is-installed-again-and-rebuilt",
+            "a-restored-cluster-is-installed-again-and-restored",
             Sequence {
                 events: vec![Restore(Ours), InstalledAgain, Restore(Ours), NightlyBackup],
                 ..managed()

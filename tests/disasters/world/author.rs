@@ -15,8 +15,6 @@ pub struct Author {
     pub place: Place,
     /// The client URLs. That of a running member is first.
     pub endpoints: Vec<String>,
-    /// The node of that member.
-    pub node: String,
     pub cluster_id: u64,
     pub supersedes: Vec<String>,
     /// The name of the EtcdBackup. `snapshot save` uses neither this nor the fields below.
@@ -35,7 +33,6 @@ impl World<'_> {
         Author {
             writer: self.writer,
             place,
-            node: nodes[0].name.clone(),
             endpoints: nodes.into_iter().map(Node::client_url).collect(),
             cluster_id: self.cluster_id,
             supersedes: backup.supersedes.clone(),
@@ -74,7 +71,6 @@ impl Author {
     pub fn in_copy(self, node: &Node, etcd: &Client) -> Self {
         Self {
             endpoints: vec![node.client_url()],
-            node: node.name.clone(),
             cluster_id: etcd.header().cluster_id(),
             supersedes: Vec::new(),
             ..self

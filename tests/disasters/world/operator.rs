@@ -89,12 +89,13 @@ impl World<'_> {
 
     fn settings(&self, author: &Author) -> Settings {
         let is_nightly = author.place == Place::Nightly;
-        let is_on_node = self.storage == Storage::Nodes && author.writer == Writer::Managed;
-        let lineage = if author.writer == Writer::Managed { author.lineage } else { 1 };
+        let is_managed = author.writer == Writer::Managed;
+        let is_on_node = is_managed && self.storage == Storage::Nodes;
+        let (cluster, lineage) = if is_managed { ("kube-etcd", author.lineage) } else { ("", 1) };
         let request = Request {
             backup: author.backup_name.clone(),
             id: String::new(),
-            cluster: "kube-etcd".into(),
+            cluster: cluster.into(),
             cluster_uid: author.uid.clone(),
             cluster_id: format!("{:016x}", author.cluster_id).parse().ok(),
             lineage: lineage.cast_signed(),

@@ -11,7 +11,7 @@ use strum::VariantArray as _;
 use super::World;
 use super::operator::SKEW;
 use crate::journal::Violation;
-use crate::sandbox::{Answer, text};
+use crate::sandbox::{AMBIGUOUS, Answer, text};
 use crate::sequence::Place;
 use crate::wait::until;
 
@@ -36,6 +36,13 @@ impl World<'_> {
         let is_answerable = names.len() >= 2 && names.len() == candidates.len();
         let why = "each candidate needs a name of its own, and its times";
         self.journal.require(is_answerable, Violation::UnanswerableQuestion, why);
+
+        if question.stderr.contains(AMBIGUOUS) {
+            let mut lines = question.stderr.lines().filter(|line| !candidates_in(line).is_empty());
+            let shows_all = lines.all(|line| line.contains(" on cp") && line.contains("iB"));
+            let why = "each candidate needs its node and its size";
+            self.journal.require(shows_all, Violation::UnanswerableQuestion, why);
+        }
 
         let is_foreign_at = |time| self.foreign_runs.iter().any(|run| run.contains(&time));
         let own = candidates
@@ -71,7 +78,7 @@ impl World<'_> {
         self.journal.event(format!("  {} over {:?} in {place:?}", choice.own, choice.others));
         let backup = self.backup_mut(place);
         backup.supersedes.extend(choice.others);
-        backup.doubt.end();
+        backup.doubt.settle();
         match place {
             Place::Continuous => self.restart_recorder_for_snapshot(),
             Place::Nightly => self.take_nightly_backup(),
