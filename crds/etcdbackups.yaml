@@ -399,7 +399,7 @@ spec:
                 type: array
                 x-kubernetes-validations:
                 - message: 'spec.supersedes: each must be the name of a history as the status shows it, such as cdf818194e3a8c32-2.0'
-                  rule: self.all(name, name.matches('^[0-9a-f]{16}-[0-9]+[.][0-9]+$'))
+                  rule: self.all(name, name.matches('^[0-9a-f]{16}-[0-9]+[.][0-9]+(-[0-9a-f]{8})?$'))
               suspend:
                 default: false
                 description: |-

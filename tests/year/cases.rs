@@ -35,7 +35,7 @@ fn a_clock_that_was_ahead_at_the_start_gives_no_wrong_data_and_no_loop() {
 }
 
 #[test]
-fn a_clock_that_is_set_back_during_a_restore_causes_a_question_and_no_wrong_data() {
+fn a_clock_that_is_set_back_during_a_restore_causes_neither_a_question_nor_wrong_data() {
     simulate(async |_| {
         let etcd = Etcd::new(Load::Idle);
         let disk = disk(LARGE, 50);
@@ -46,11 +46,8 @@ fn a_clock_that_is_set_back_during_a_restore_causes_a_question_and_no_wrong_data
         clock::set_error(-DAY);
         let _owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
         clock::sleep(150 * SECOND).await;
-        let question = fold(&disk.store(), Moment::Latest).await.unwrap_err().to_string();
-        let last = question.rsplit("--history ").next().unwrap().split(' ').next().unwrap();
-        let chosen = disk.store().with_history(Some(last.into()));
         assert_eq!(
-            fold(&chosen, Moment::Latest).await.unwrap(),
+            fold(&disk.store(), Moment::Latest).await.unwrap(),
             etcd.revision_at(clock::elapsed())
         );
     });

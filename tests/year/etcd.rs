@@ -262,6 +262,10 @@ impl Endpoint for Etcd {
         })
     }
 
+    fn get<'a>(&'a self, _: &'a str, _: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
+        Box::pin(async { Ok((self.cluster_id(), None)) })
+    }
+
     fn snapshot<'a>(&'a self, out: &'a mut Out<'a>) -> Answer<'a, Snapshot> {
         Box::pin(async move {
             let (bytes, snapshot) = Self::database(self.current()).unwrap();
@@ -278,7 +282,6 @@ impl Endpoint for Etcd {
     }
 
     not_called! {
-        get(&'a str, Duration) -> (ClusterId, Option<Vec<u8>>);
         member_add_learner(&'a str) -> MemberId;
         member_promote(MemberId) -> ();
         member_remove(MemberId) -> ();

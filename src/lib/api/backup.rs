@@ -125,7 +125,7 @@ pub struct EtcdBackupSpec {
     /// next backup records the decision.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(max = 48)))]
-    #[x_kube(validation = Rule::new("self.all(name, name.matches('^[0-9a-f]{16}-[0-9]+[.][0-9]+$'))")
+    #[x_kube(validation = Rule::new("self.all(name, name.matches('^[0-9a-f]{16}-[0-9]+[.][0-9]+(-[0-9a-f]{8})?$'))")
         .message("spec.supersedes: each must be the name of a history as the status shows it, such \
                   as cdf818194e3a8c32-2.0"))]
     pub supersedes: Vec<String>,

@@ -7,6 +7,7 @@
 mod aws;
 mod bucket;
 pub mod datastore;
+mod descent;
 mod encryption;
 mod error;
 mod fetch;
@@ -30,6 +31,7 @@ mod take;
 
 pub use aws::{AwsProfile, AwsProfileError};
 pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, Redacted};
+pub use descent::{Claim, Descent};
 pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
@@ -46,4 +48,4 @@ pub use retention::Retention;
 pub use space::{BackupSpace, Disk, DiskReserve, FileSystem, NoLimit, SpaceCheck, SpaceError};
 pub use store::{Backup, Listing, Store};
 pub use stream::{CHECK_EVERY_BYTES, LARGEST_SNAPSHOT, Verified, digest, verify, verify_up_to};
-pub use take::{take, take_plain};
+pub use take::{take, take_apart_from, take_plain};

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::descent::Descent;
 use crate::encryption::ENCRYPTED;
 use crate::error::Error;
 
@@ -118,9 +119,13 @@ pub struct Manifest {
     /// Whether etcd is known to have started from restored data, and not empty.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub restored: bool,
-    /// The names of the histories that the administrator has given up in favour of this one.
+    /// The names of the histories that the administrator has given up in favour of this one. If there
+    /// is a `descent`, only release 0.6.0 reads this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<String>,
+    /// Its place among the other backups. Releases up to 0.6.0 did not write that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub descent: Option<Descent>,
     /// The version of etcd on the source member.
     pub etcd_version: String,
     /// The backup contains all writes up to this revision, and possibly later ones.
@@ -176,7 +181,8 @@ impl ClusterLineage {
 }
 
 impl Manifest {
-    /// The name of the history to which the backup belongs, such as `cdf818194e3a8c32-1.0`.
+    /// The short name of the history to which the backup belongs, such as `cdf818194e3a8c32-1.0`.
+    /// Among the backups of earlier releases, two histories may have the same short name.
     #[must_use]
     pub fn history_name(&self) -> String {
         self.cluster_lineage().history_name(self.history)
@@ -186,6 +192,15 @@ impl Manifest {
     pub(crate) fn is_of_original(&self) -> bool {
         let release = etcd_operator_types::EtcdVersion::parse(&self.operator_version);
         !self.restored && release >= Some(etcd_operator_types::EtcdVersion::new(0, 6, 0))
+    }
+
+    /// Whether it belongs to a continuous backup. Up to release 0.6.0, only the names that
+    /// `snapshot save --continuous` gives show that.
+    pub(crate) fn is_recorded(&self) -> bool {
+        match &self.descent {
+            Some(descent) => descent.recorded,
+            None => self.backup == "continuous" && self.id.starts_with("auto-"),
+        }
     }
 
     /// The cluster and the lineage to which the backup belongs.
@@ -297,6 +312,7 @@ pub(crate) mod tests {
             history: 0,
             restored: false,
             supersedes: Vec::new(),
+            descent: None,
             etcd_version: "3.6.16".into(),
             revision: 7,
             taken: name().taken,

@@ -54,7 +54,7 @@ pub async fn prune(
     };
     let own: Vec<&Backup> = listing.backups.iter().filter(is_own).collect();
     let catalog = Catalog::of_backups(listing.backups.clone());
-    let mut protected = catalog.protected(None).snapshots;
+    let mut protected = catalog.protected().snapshots;
     if !listing.damaged.is_empty() {
         protected.extend(catalog.protected_in_doubt().snapshots);
     }

@@ -20,9 +20,7 @@ pub(crate) fn report(path: String, backup: &Backup, pruned: Result<Pruned, Error
         db_bytes: count(manifest.db_bytes),
         sha256: manifest.sha256.clone(),
         kept: pruned.as_ref().ok().map(|pruned| i64::try_from(pruned.kept).unwrap_or(i64::MAX)),
-        ambiguity: ambiguity
-            .map(|doubt| doubt.summary(&manifest.history_name()))
-            .unwrap_or_default(),
+        ambiguity: ambiguity.map(|doubt| doubt.summary_for(manifest)).unwrap_or_default(),
         prune_error: pruned.err().map(|error| error.to_string()).unwrap_or_default(),
     }
 }

@@ -18,7 +18,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::encryption::Cipher;
 use crate::error::{Error, from_io};
-use crate::history::{NewestHistory, Wanted};
+use crate::history::{Origin, OtherRecordings, is_restored};
 use crate::manifest::{HISTORY_FORMAT, Manifest, Name};
 use crate::plain::{UnpackError, write_atomically};
 use crate::progress::{Counted, Progress};
@@ -48,13 +48,30 @@ pub async fn take(
     now: Timestamp,
     progress: &Progress,
 ) -> Result<Backup, Error> {
+    take_apart_from(&OtherRecordings::default(), etcd, store, space, request, now, progress).await
+}
+
+/// Like [`take()`], for a caller that has compared etcd with the store's recordings. The snapshot
+/// does not join the history of one that is of another etcd.
+///
+/// # Errors
+/// As for [`take()`].
+pub async fn take_apart_from(
+    others: &OtherRecordings,
+    etcd: &dyn Endpoint,
+    store: &Store,
+    space: &dyn SpaceCheck,
+    request: &Request,
+    now: Timestamp,
+    progress: &Progress,
+) -> Result<Backup, Error> {
     store.check_confidential(&request.recipients)?;
     let store = &store.clone().for_writer(&request.supersedes);
     let deadline = Deadline::after(request.timeout);
     if let Some(existing) = deadline.limit(store.find_run(&request.id)).await? {
         return Ok(existing);
     }
-    let origin = deadline.limit(find_origin(etcd, store, request)).await?;
+    let mut origin = deadline.limit(Origin::find(etcd, store, request, others, now)).await?;
     let db_size = u64::try_from(origin.status.db_size).unwrap_or(0);
     space.check(db_size).map_err(Error::NoSpace)?;
     progress.start_stage(db_size);
@@ -67,6 +84,7 @@ pub async fn take(
     let committed = async {
         let sent = upload(etcd, store.writer(&name), cipher, space, deadline, progress).await?;
         let verified = deadline.limit(read_back(store, &name, cipher, progress, &sent)).await?;
+        deadline.limit(origin.link_simultaneous(store)).await?;
         let manifest = manifest(request, &name, origin, verified);
         store.commit(&name, &manifest).await.map(|()| manifest)
     };
@@ -178,7 +196,7 @@ async fn space_runs_out(space: &dyn SpaceCheck) -> SpaceError {
 }
 
 fn manifest(request: &Request, name: &Name, origin: Origin, verified: Verified) -> Manifest {
-    let Origin { status: source, history, supersedes } = origin;
+    let Origin { status: source, history, descent, supersedes, .. } = origin;
     Manifest {
         format: if history == 0 { name.format() } else { HISTORY_FORMAT },
         backup: request.backup.clone(),
@@ -191,6 +209,7 @@ fn manifest(request: &Request, name: &Name, origin: Origin, verified: Verified) 
         history,
         restored: is_restored(&source),
         supersedes,
+        descent: Some(descent),
         etcd_version: source.version,
         revision: source.revision,
         taken: name.taken,
@@ -232,59 +251,12 @@ async fn read_back(
     Err(Error::Damaged(format!("{why}: the store altered the data")))
 }
 
-/// A member that may be backed up, and the place of its snapshot among the store's histories.
-struct Origin {
-    status: MemberStatus,
-    history: u32,
-    supersedes: Vec<String>,
-}
-
-/// Checks the member, and finds the history of its snapshot: that of the recorder, or else the newest.
-/// An etcd that is behind both has gone back, so its snapshot begins the next history, as does that
-/// of a restored etcd after one that was not. An etcd that was never restored returns to its own history if a restored copy has begun a later one.
-async fn find_origin(
-    etcd: &dyn Endpoint,
-    store: &Store,
-    request: &Request,
-) -> Result<Origin, Error> {
-    let cluster_id = check_source(etcd, request).await?.cluster_id;
-    let mut wanted = request.history.map_or(Wanted::NewestFrom(0), Wanted::Only);
-    let mut may_return = request.history.is_none();
-    loop {
-        let stored = NewestHistory::find(store, request, cluster_id, wanted).await?;
-        // Another writer may have stored later revisions since the first status.
-        let status = check_source(etcd, request).await?;
-        if let Some(original) = stored.original.filter(|_| may_return && !is_restored(&status)) {
-            may_return = false;
-            wanted = Wanted::Only(original);
-            continue;
-        }
-        let history = match wanted {
-            Wanted::NewestFrom(_) if stored.is_original && is_restored(&status) => {
-                stored.highest.saturating_add(1)
-            }
-            _ if status.revision >= stored.revision => stored.number,
-            Wanted::NewestFrom(_) => stored.highest.saturating_add(1),
-            Wanted::Only(recorded) => {
-                wanted = Wanted::NewestFrom(recorded);
-                continue;
-            }
-        };
-        let own = request.cluster_lineage(cluster_id).history_name(history);
-        let supersedes = stored.superseded.into_iter().filter(|name| *name != own).collect();
-        return Ok(Origin { status, history, supersedes });
-    }
-}
-
-/// Each revision takes an entry of the log, which a restore starts afresh. So an etcd that started
-/// empty has more entries than revisions. The converse does not hold, because not every entry writes.
-pub(crate) fn is_restored(status: &MemberStatus) -> bool {
-    status.revision.unsigned_abs() > status.raft_index
-}
-
 /// Checks that the member has the cluster's data: a linearizable read shows that it is part of a
-/// quorum, and there is no CORRUPT alarm.
-async fn check_source(etcd: &dyn Endpoint, request: &Request) -> Result<MemberStatus, Error> {
+/// quorum, and there is no CORRUPT alarm. Returns the member's status and its name.
+pub(crate) async fn check_source(
+    etcd: &dyn Endpoint,
+    request: &Request,
+) -> Result<(MemberStatus, String), Error> {
     let members = etcd.member_list(CALL_TIMEOUT).await?;
     let status = etcd.status(CALL_TIMEOUT).await?;
     if let Some(wanted) = request.cluster_id.filter(|id| *id != members.cluster_id) {
@@ -310,5 +282,6 @@ async fn check_source(etcd: &dyn Endpoint, request: &Request) -> Result<MemberSt
         );
         return Err(Error::Corrupt(why));
     }
-    Ok(status)
+    let own = members.members.into_iter().find(|member| member.id == status.member_id);
+    Ok((status, own.map(|member| member.name).unwrap_or_default()))
 }

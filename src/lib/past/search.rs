@@ -201,7 +201,7 @@ fn reaching_back_to(since: Moment, mut chains: Vec<Chain>) -> Vec<Chain> {
 fn former_history(catalog: &Catalog, end: &End) -> Option<FormerHistory> {
     let mut later = catalog.ends().into_iter().take_while(|later| later.window != end.window);
     let reuses_revisions = |later: End| {
-        let is_other_history = later.cluster != end.cluster || later.history != end.history;
+        let is_other_history = later.history_name() != end.history_name();
         is_other_history && later.window.first <= end.revision
     };
     (end.is_abandoned || end.precedes_gap).then(|| FormerHistory {

@@ -127,6 +127,7 @@ mod tests {
                 history: 0,
                 restored: false,
                 supersedes: Vec::new(),
+                descent: None,
                 etcd_version: "3.6.16".into(),
                 revision: 1,
                 taken: name.taken,

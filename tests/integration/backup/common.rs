@@ -91,7 +91,7 @@ impl Endpoint for FakeEtcd {
         Box::pin(async { Ok(self.status.clone()) })
     }
     fn get<'a>(&'a self, _: &'a str, _: Duration) -> Answer<'a, (ClusterId, Option<Vec<u8>>)> {
-        self.unexpected_call()
+        Box::pin(async { Ok((self.status.cluster_id, None)) })
     }
     fn snapshot<'a>(&'a self, out: &'a mut Out<'a>) -> Answer<'a, Snapshot> {
         Box::pin(async move {

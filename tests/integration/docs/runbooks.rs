@@ -21,6 +21,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
     (
         "src/pods/controller",
         &[
+            "AmbiguousBackup",
             "ClientsNotServed",
             "DefaultBackupNotCreated",
             "DrillFailed",

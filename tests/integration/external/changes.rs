@@ -58,6 +58,20 @@ pub fn a_restore_with_another_cluster_id_is_followed(installation: &Installation
     assert_ne!(before, after);
 }
 
+pub fn another_clusters_backups_are_kept_and_reported(installation: &Installation) {
+    let stored = installation.stored("shared");
+    let stored = stored.display();
+    let lost = Etcd::up(installation, 90);
+    let save = format!("etcd-operator snapshot save {stored} --endpoint {}", lost.url());
+    lost.shell.run(&format!("mkdir -p {stored} && {save}")).ok();
+
+    let blank = Etcd::up(installation, 91);
+    Recording::start(installation, "shared", &blank, None);
+    installation.until_warning("shared", "AmbiguousBackup");
+    let status = installation.status("shared");
+    assert!(status["recordings"][0]["ambiguity"].is_string(), "{status}");
+}
+
 /// The restored etcd uses the recorded revisions again, for other keys. Returns the cluster IDs that
 /// the status has before and after.
 fn restore_by_hand(installation: &Installation, name: &str, host: u8, token: &str) -> [Value; 2] {

@@ -119,6 +119,16 @@ impl Installation {
         wait_for(what, || self.explain(name), || condition().then_some(()));
     }
 
+    /// Waits until the EtcdBackup has a warning with this reason.
+    #[track_caller]
+    pub fn until_warning(&self, name: &str, reason: &str) {
+        let selector = format!("involvedObject.name={name},type=Warning,reason={reason}");
+        let script = format!(
+            "kubectl get events -n {NAMESPACE} --field-selector {selector} -o name | grep ."
+        );
+        self.until(name, reason, || self.cluster.run(&script).code == 0);
+    }
+
     pub fn metrics(&self) -> String {
         let url = format!("http://127.0.0.1:{}", self.metrics_port);
         http::Server { url: &url, certificate: None }.get("/metrics").unwrap().body

@@ -15,11 +15,12 @@ use installation::Installation;
 #[ignore = "needs etcd, Kubernetes, helm, an object store and openssl; long"]
 fn the_controller_alone_backs_up_the_etcds_that_its_installation_allows() {
     let installation = Installation::up();
-    let cases: [fn(&Installation); 8] = [
+    let cases: [fn(&Installation); 9] = [
         changes::a_recording_outlives_the_only_member_that_its_spec_names,
         changes::a_recording_has_no_gap_after_a_restart_and_after_a_new_ca,
         changes::a_restore_that_keeps_the_cluster_id_begins_a_new_history,
         changes::a_restore_with_another_cluster_id_is_followed,
+        changes::another_clusters_backups_are_kept_and_reported,
         manifests::the_examples_of_coreos_work,
         manifests::mistakes_are_named_and_can_be_corrected,
         manifests::an_etcd_that_refuses_the_controller_is_explained,

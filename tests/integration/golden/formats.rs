@@ -21,6 +21,7 @@ const RELEASES: &[&str] = &[
     "format-3",
     "format-4",
     "format-5",
+    "format-6",
     "release-0.4.0",
     "release-0.5.0",
     "release-0.6.0",

@@ -16,9 +16,9 @@ use crate::backup::common::{FakeEtcd, request};
 use crate::doctor::harness::{Cluster, Member};
 use crate::keeper::common::{etcd_bin, wait_for};
 
-const QUESTION: &str = "the latest state is ambiguous";
+pub const QUESTION: &str = "the latest state is ambiguous";
 
-fn put(member: &Member, prefix: &str, count: usize) -> State {
+pub fn put(member: &Member, prefix: &str, count: usize) -> State {
     member.call(async |etcd| {
         for number in 0..count {
             etcd.put(format!("{prefix}/{number}"), "value", None).await.unwrap();
@@ -29,7 +29,7 @@ fn put(member: &Member, prefix: &str, count: usize) -> State {
 
 /// Asserts that no reader chooses by itself, and returns the names of the candidates.
 #[track_caller]
-fn candidates(dir: &str) -> Vec<String> {
+pub fn candidates(dir: &str) -> Vec<String> {
     let out = temp_dir();
     let target = out.path().join("out");
     snapshot(&["verify", dir], 1, QUESTION);
@@ -105,8 +105,8 @@ fn an_etcd_that_starts_empty_does_not_replace_its_backup_until_a_writer_says_so(
 }
 
 #[test]
-fn the_stores_of_format_5_are_read() {
-    for directory in ["format-5", "release-0.6.0"] {
+fn the_stores_of_formats_5_and_6_are_read() {
+    for directory in ["format-5", "release-0.6.0", "format-6"] {
         assert_stores_are_read(&format!(
             "{}/tests/fixtures/{directory}",
             env!("CARGO_MANIFEST_DIR")
@@ -237,7 +237,7 @@ fn a_scheduled_backup_keeps_the_state_before_a_fall_and_reports_it() {
 
 #[test]
 #[ignore = "needs etcd; long"]
-fn an_original_that_lives_beside_its_clone_stays_in_its_history_without_a_recorder() {
+fn a_clone_that_writes_again_does_not_replace_its_original_without_a_recorder() {
     let scene = Scene::start(Storage::Plain);
     let backups = temp_dir();
     let dir = text(backups.path());
@@ -249,11 +249,9 @@ fn an_original_that_lives_beside_its_clone_stays_in_its_history_without_a_record
     let clone = clone_of(&scene, &[]);
     save(&clone.members[0]);
 
-    // A snapshot's time has whole seconds.
-    let real = wait_for("the question", String::new, || {
-        let real = put(scene.member(), "later", 1);
-        save(scene.member()).contains(QUESTION).then_some(real)
-    });
+    let real = put(scene.member(), "later", 1);
+    save(scene.member());
+    assert_gets(dir, &[], &real);
     put(&clone.members[0], "clone", 3);
     save(&clone.members[0]);
     assert_gets(dir, &["--history", &candidates(dir)[0]], &real);

@@ -114,7 +114,7 @@ fn a_second_cluster_and_a_forgotten_recipient_get_warnings() {
         .into_iter()
         .for_each(says);
     drop(recorder);
-    snapshot(&["list", dir], 0, "several etcd clusters");
+    snapshot(&["list", dir], 0, "the latest state is ambiguous");
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod ambiguous;
 pub mod bench;
 pub mod commands;
 mod damage;
+mod descent;
 mod encryption;
 pub mod faults;
 mod fold;

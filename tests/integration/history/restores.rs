@@ -74,7 +74,7 @@ impl Scene {
         State::of(self.member(), 0)
     }
 
-    fn record_until(&mut self, phrase: &str) {
+    pub fn record_until(&mut self, phrase: &str) {
         let recipient = keys().recipients().concat();
         let flags = if self.storage == Storage::Encrypted { &["-r", &recipient][..] } else { &[] };
         let (recorder, says) = record(self.member(), self.dir(), flags);
@@ -89,12 +89,12 @@ impl Scene {
         wait_for("the recorder", log, || newest().filter(|window| window.last == revision));
     }
 
-    fn stop_recorder(&mut self) {
+    pub fn stop_recorder(&mut self) {
         self.until_recorded();
         self.recorder = None;
     }
 
-    fn restore_by_hand(&mut self, flags: &[&str]) {
+    pub fn restore_by_hand(&mut self, flags: &[&str]) {
         self.cluster.members[0].stop();
         let Member { root, peer, .. } = self.member();
         fs::remove_dir_all(root.join("data")).unwrap();

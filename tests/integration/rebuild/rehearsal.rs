@@ -64,7 +64,10 @@ fn production_comes_back_after_one_question_although_a_copy_has_written_to_its_b
     machines.ok("power_on old && etcdctl put written-by production && back_up && power_off");
     let question =
         machines.changes_nothing("rebuild_node --yes --may-lose-writes", 6, &["is ambiguous"]);
-    let line = question.lines().find(|line| line.contains("it began earlier")).unwrap();
+    let line = question
+        .lines()
+        .find(|line| line.contains("--history ") && !line.contains(" on cp4, "))
+        .unwrap();
     let production = line.split_whitespace().nth(1).unwrap();
     machines.expect(&format!("rebuild_node --yes --history {production}"), 4, &[WAITS_FOR_API]);
     machines.ok("power_on new");

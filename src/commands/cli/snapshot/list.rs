@@ -61,12 +61,14 @@ impl List {
         let damage =
             if is_continuous { catalog.drop_damaged(&store).await? } else { Damage::default() };
         let intact = listing.backups.iter().filter(|backup| catalog.backups.contains(backup));
-        print(self.format, &Vec::from_iter(intact.map(|backup| Row::of_backup(&self.dir, backup))));
+        let names = catalog.history_names();
+        let rows = intact.map(|backup| Row::of_backup(&self.dir, backup).named(&names));
+        print(self.format, &Vec::from_iter(rows));
         if is_continuous {
             print_windows(&catalog, &stored, is_ambiguous);
             print_damage(&damage);
         }
-        if is_continuous || catalog.ambiguity().is_some() {
+        if is_continuous || is_ambiguous || catalog.missing_recording().is_some() {
             warn(&catalog);
         }
         print_versions(&store, &self.dir).await?;

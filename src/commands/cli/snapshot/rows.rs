@@ -1,5 +1,7 @@
 //! Prints backups as a table or as JSON.
 
+use std::collections::BTreeMap;
+
 use etcd_operator_backup::history::Damage;
 use etcd_operator_backup::{Address, Backup, Manifest, Verified};
 use etcd_operator_command::output::{self, Format, Output, errln, say, size, table};
@@ -13,6 +15,8 @@ pub(super) struct Row {
     pub(super) file: String,
     pub(super) verified: Verified,
     pub(super) manifest: Option<Manifest>,
+    /// The name of its history among the other backups of its directory, if that was listed.
+    pub(super) history: Option<String>,
     /// How the saved keys fit it, if they were compared.
     pub(super) keys: Option<Value>,
 }
@@ -30,7 +34,18 @@ impl Row {
             db_bytes: manifest.db_bytes,
             db_sha256: manifest.db_sha256.clone(),
         };
-        Self { file: file.to_string(), verified, manifest: Some(manifest.clone()), keys: None }
+        let manifest = Some(manifest.clone());
+        Self { file: file.to_string(), verified, manifest, history: None, keys: None }
+    }
+
+    /// Adds the name of its history, from `Catalog::history_names`.
+    pub(super) fn named(self, names: &BTreeMap<String, String>) -> Self {
+        let history = self.manifest.as_ref().and_then(|manifest| names.get(&manifest.object));
+        Self { history: history.cloned(), ..self }
+    }
+
+    fn history(&self) -> Option<String> {
+        self.history.clone().or_else(|| self.manifest.as_ref().map(Manifest::history_name))
     }
 }
 
@@ -44,6 +59,7 @@ pub(super) fn print(format: Format, rows: &[Row]) {
                     "sha256": row.verified.sha256,
                     "dbBytes": row.verified.db_bytes,
                     "dbSha256": row.verified.db_sha256,
+                    "history": row.history(),
                     "manifest": row.manifest,
                 });
                 if let (Some(fields), Some(keys)) = (object.as_object_mut(), &row.keys) {
@@ -55,7 +71,7 @@ pub(super) fn print(format: Format, rows: &[Row]) {
         }
         Output::Table => {
             let mut cells = vec![
-                ["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "FILE"]
+                ["TAKEN", "REVISION", "ETCD", "CLUSTER ID", "SIZE", "DATABASE", "HISTORY", "FILE"]
                     .map(str::to_owned),
             ];
             cells.extend(rows.iter().map(|row| {
@@ -69,6 +85,7 @@ pub(super) fn print(format: Format, rows: &[Row]) {
                     cell(|manifest| manifest.cluster_id.clone()),
                     size(row.verified.bytes),
                     size(row.verified.db_bytes),
+                    row.history().unwrap_or_else(|| "?".to_owned()),
                     row.file.clone(),
                 ]
             }));

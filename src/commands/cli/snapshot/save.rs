@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use clap::Args;
 use etcd_operator_backup::history::{
-    Budget, Cap, Catalog, Notice, RECORDING_DELAY, Recorder, Source, State,
-    history_apart_from_recording,
+    Budget, Cap, Catalog, Notice, RECORDING_DELAY, Recorder, Source, State, other_recordings,
 };
 use etcd_operator_backup::{
     Address, Backup, DiskReserve, Error, FailureReason, Location, MANUAL_RUN, NoLimit, Request,
-    SpaceCheck, Store, take,
+    SpaceCheck, Store, take_apart_from,
 };
 use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_client::{clock, unique_id};
@@ -101,15 +100,14 @@ impl Save {
         for url in &access.endpoints {
             let taken = with_bar("read from etcd", async |progress| {
                 let client = access.connect(url).await?;
-                let history = history_apart_from_recording(&client, &store, &request).await?;
-                let request = Request { history, ..request.clone() };
-                take(&client, &store, space, &request, clock::now(), progress).await
+                let others = other_recordings(&client, &store, &request, clock::now()).await?;
+                let now = clock::now();
+                take_apart_from(&others, &client, &store, space, &request, now, progress).await
             });
             match taken.await {
                 Ok(backup) => {
                     failures.iter().for_each(|failure| errln!("skipped {failure}"));
-                    print(self.format, &[Row::of_backup(&address, &backup)]);
-                    warn_if_ambiguous(&store, &backup).await;
+                    self.report(&store, &address, &backup).await;
                     return Ok(());
                 }
                 // An error from etcd already starts with the endpoint.
@@ -130,6 +128,16 @@ impl Save {
         } else {
             SnapshotError::NoHealthyEndpoint(failures)
         })
+    }
+
+    /// Prints a new backup, and warns if the latest state is ambiguous. The backup is stored, so a
+    /// listing that fails is no error.
+    async fn report(&self, store: &Store, address: &Address, saved: &Backup) {
+        let catalog = Catalog::of_snapshots(store).await.unwrap_or_default();
+        print(self.format, &[Row::of_backup(address, saved).named(&catalog.history_names())]);
+        if let Some(ambiguity) = catalog.ambiguity() {
+            errln!("Warning: {}", ambiguity.summary_for(&saved.manifest));
+        }
     }
 
     async fn record(
@@ -223,8 +231,7 @@ impl Save {
     /// This is no error, because a cron job must go on after the superseded files were removed.
     async fn warn_of_unknown_histories(&self, store: &Store) -> Result<(), Error> {
         for name in &self.supersede {
-            let backups = Catalog::of_snapshots(store).await?.backups;
-            if !backups.iter().any(|backup| backup.manifest.history_name() == *name) {
+            if !Catalog::of_snapshots(store).await?.has_history(name) {
                 errln!(
                     "Warning: --supersede: {} has no history {name}; `snapshot list` names the candidates",
                     self.dir
@@ -244,13 +251,5 @@ impl Save {
             return Err(SnapshotError::NoEndpoint);
         }
         Ok(Access::find(&self.root, &self.etcdctl.given()).await?)
-    }
-}
-
-/// The backup is stored, so a listing that fails is no error.
-async fn warn_if_ambiguous(store: &Store, saved: &Backup) {
-    let catalog = Catalog::of_snapshots(store).await.unwrap_or_default();
-    if let Some(ambiguity) = catalog.ambiguity() {
-        errln!("Warning: {}", ambiguity.summary(&saved.manifest.history_name()));
     }
 }

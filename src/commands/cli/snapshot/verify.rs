@@ -1,5 +1,6 @@
 //! `snapshot verify`: checks the integrity of backups and snapshots.
 
+use std::collections::BTreeMap;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
@@ -60,6 +61,7 @@ impl Verify {
         let keys = &self.identity.keys();
         let mut key_check = KeyCheck::new(keys);
         let mut all_intact = true;
+        let mut names = BTreeMap::new();
         for path in &self.paths {
             let location = self.bucket_ca.open(path).await?;
             let Some(store) = location.directory() else {
@@ -67,7 +69,9 @@ impl Verify {
                 continue;
             };
             let store = store.clone().with_keys(keys.clone());
-            all_intact &= verify_history(&store, &self.temp_dir).await?;
+            let catalog = Catalog::of(&store).await?;
+            names.extend(catalog.history_names());
+            all_intact &= verify_history(catalog, &store, &self.temp_dir).await?;
             key_check.directory(&store, &self.temp_dir).await?;
             let listing = store.list().await?;
             if listing.backups.is_empty() {
@@ -84,7 +88,7 @@ impl Verify {
         let mut rows = Vec::new();
         for (file, origin) in files {
             match verify_file(&file, keys, &self.temp_dir, &mut key_check).await {
-                Ok(row) => rows.push(row),
+                Ok(row) => rows.push(row.named(&names)),
                 // It was pruned since the listing.
                 Err(_) if origin == Origin::Listed && matches!(file.manifest().await, Ok(None)) => {
                 }
@@ -102,12 +106,16 @@ impl Verify {
 
 /// Returns whether a directory has one latest state that can be restored, and whether the pieces of a continuous
 /// backup are intact and fit together.
-async fn verify_history(store: &Store, temp_dir: &Path) -> Result<bool, SnapshotError> {
-    let mut catalog = Catalog::of(store).await?;
+async fn verify_history(
+    mut catalog: Catalog,
+    store: &Store,
+    temp_dir: &Path,
+) -> Result<bool, SnapshotError> {
+    let has_recording = catalog.missing_recording().is_none();
     let is_unambiguous = catalog.ambiguity().is_none();
     if catalog.segments.is_empty() {
         warn(&catalog);
-        return Ok(is_unambiguous && catalog.unreachable().is_none());
+        return Ok(is_unambiguous && has_recording && catalog.unreachable().is_none());
     }
     let damage = catalog.drop_damaged(store).await?;
     print_damage(&damage);
@@ -117,6 +125,7 @@ async fn verify_history(store: &Store, temp_dir: &Path) -> Result<bool, Snapshot
         warn(&catalog);
     }
     Ok(is_unambiguous
+        && has_recording
         && damage.files.is_empty()
         && failures.is_empty()
         && catalog.unreachable().is_none())
@@ -199,5 +208,5 @@ async fn verify_file(
         Some(manifest) => key_check.backup(location, manifest, plain.as_deref()).await?,
         None => None,
     };
-    Ok(Row { file: name, verified, manifest, keys: fit })
+    Ok(Row { file: name, verified, manifest, history: None, keys: fit })
 }

@@ -196,8 +196,13 @@ impl Place {
     }
 
     async fn of_backup(store: Store, backup: &Manifest) -> Result<Option<Self>> {
-        let ends = Catalog::of(&store).await?.ends();
-        let end = ends.iter().find(|end| end.history_name() == backup.history_name()).cloned();
+        let catalog = Catalog::of(&store).await?;
+        let name = catalog.history_names().remove(&backup.object);
+        let ends = catalog.ends();
+        let of_history = || ends.iter().filter(|end| Some(end.history_name()) == name);
+        // The keys are saved under the UID of the EtcdCluster, which may have changed since.
+        let of_writer = of_history().find(|end| end.cluster.cluster_uid == backup.cluster_uid);
+        let end = of_writer.or_else(|| of_history().next()).cloned();
         Ok(end.map(|end| Self::new(store, end, ends)))
     }
 

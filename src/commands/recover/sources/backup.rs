@@ -72,9 +72,8 @@ impl Backup {
     pub(super) async fn previous(&self) -> Option<Self> {
         let own = self.end.as_ref()?;
         let catalog = Catalog::of(self.location.directory()?).await.ok()?;
-        let precedes = |end: &End| {
-            end.cluster == own.cluster && end.history == own.history && end.revision < own.revision
-        };
+        let precedes =
+            |end: &End| end.history_name() == own.history_name() && end.revision < own.revision;
         let end = catalog.ends().into_iter().find(precedes)?;
         Some(Self::of_end(&self.location, &catalog, end))
     }
@@ -136,7 +135,7 @@ impl Backup {
         let end = self.end.clone().filter(|end| revision < end.revision)?;
         let window = self.windows.iter().find(|window| window.first <= revision)?.clone();
         let store = self.location.directory()?.clone().with_keys(keys.clone());
-        extract_end(&store, &End { revision, window, ..end }, out, &reserve_beside(out))
+        extract_end(&store, &end.cut_to(revision, window), out, &reserve_beside(out))
             .await
             .ok()
             .map(drop)

@@ -1,17 +1,15 @@
 //! What a store can restore, according to its manifests and the names of its segments.
 //!
-//! Clocks can be wrong, so backups are ordered by counters where possible. The *lineage* comes
-//! first, which rises with each restore or recovery by the operator. Next is the number of the
-//! *history*, which rises when etcd is found to have been restored by hand. Last is the revision.
-//! Times order only the backups that these counters cannot, such as those of two clusters. A history
-//! that the administrator has superseded precedes all others (see `ambiguity`).
+//! Clocks can be wrong, so backups are ordered by their histories (see `latest`), and within a history
+//! by their revisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use etcd_operator_types::Timestamp;
 
+use super::latest::{History, named};
 use super::segment::Segment;
-use super::tag::{HistoryId, family_in, family_of, history_in, tag_of};
+use super::tag::{SeriesId, family_in, family_of, history_in, tag_of};
 use super::timeline::{Run, reached, runs, timed_runs};
 use super::window::Window;
 use crate::error::Error;
@@ -33,6 +31,9 @@ pub struct Catalog {
     pub(super) is_truncated: bool,
     /// The snapshots that were left out of `backups` because they cannot be restored.
     pub(super) unusable: Vec<Unusable>,
+    /// The snapshots of other writers, which a recorder neither prunes nor reports. They still count
+    /// for the latest state.
+    pub(super) foreign: Vec<Manifest>,
     /// The snapshots that have no manifest, or none yet.
     pub(super) unfinished: Vec<Name>,
     /// The segments that were left out of `segments`, because they were read and found damaged.
@@ -47,16 +48,18 @@ pub(super) struct Unusable {
     pub(super) why: String,
 }
 
-/// The place of a backup among the others. The fields are compared in this order.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Order {
-    is_in_use: bool,
-    cluster_last_seen: Option<Timestamp>,
-    lineage: i64,
-    lineage_last_seen: Option<Timestamp>,
-    history: HistoryId,
-    revision: Option<i64>,
-    name: Name,
+/// The place of a series' history among the others.
+#[derive(Clone, Copy)]
+pub(super) struct Rank {
+    pub(super) position: usize,
+    /// Whether the revisions order the history's files. Otherwise their times do.
+    pub(super) has_rising_revisions: bool,
+}
+
+impl Rank {
+    fn of_revision(self, revision: i64) -> (usize, Option<i64>) {
+        (self.position, self.has_rising_revisions.then_some(revision))
+    }
 }
 
 impl Catalog {
@@ -69,53 +72,62 @@ impl Catalog {
 
     /// Orders the backups, oldest first.
     pub(super) fn sort(&mut self) {
-        let mut clusters = BTreeMap::new();
-        let mut lineages = BTreeMap::new();
-        for backup in &self.backups {
-            let recorded =
-                self.segments_of(&tag_of(&backup.manifest)).next_back().map(|last| last.until);
-            let seen = reached(backup).max(recorded.unwrap_or_default());
-            let of_cluster = clusters.entry(backup.manifest.cluster_uid.clone()).or_insert(seen);
-            *of_cluster = seen.max(*of_cluster);
-            let of_lineage = lineages.entry(backup.manifest.cluster_lineage()).or_insert(seen);
-            *of_lineage = seen.max(*of_lineage);
-        }
-        let recorded = self.recorded();
-        let superseded = self.superseded();
+        let ranks = self.ranks(&self.histories());
         self.backups.sort_by_cached_key(|Backup { name, manifest }| {
-            let history = HistoryId::of(manifest);
-            Order {
-                is_in_use: !superseded.contains(&history.name()),
-                cluster_last_seen: clusters.get(&manifest.cluster_uid).copied(),
-                lineage: history.cluster.lineage,
-                lineage_last_seen: lineages.get(&history.cluster).copied(),
-                revision: recorded.contains(&history.cluster).then_some(manifest.revision),
-                history,
-                name: name.clone(),
-            }
+            let rank = ranks.get(&SeriesId::of(manifest));
+            (rank.map(|rank| rank.of_revision(manifest.revision)), name.clone())
         });
     }
 
-    /// The histories of the backups, oldest first.
-    pub(super) fn histories(&self) -> Vec<HistoryId> {
-        let mut all =
-            Vec::from_iter(self.backups.iter().map(|backup| HistoryId::of(&backup.manifest)));
-        all.dedup();
-        all
+    pub(super) fn ranks(&self, histories: &[History<'_>]) -> BTreeMap<SeriesId, Rank> {
+        let recorded = self.recorded();
+        let mut ranks = BTreeMap::new();
+        for (position, history) in histories.iter().enumerate() {
+            let ids = || history.series.iter().map(|series| &series.id);
+            let has_rising_revisions = ids().any(|id| recorded.contains(&id.cluster));
+            ranks.extend(ids().map(|id| (id.clone(), Rank { position, has_rising_revisions })));
+        }
+        ranks
     }
 
-    /// The history that a segment's tag stands for. A tag has only a digest of the cluster's
+    /// The series of the backups, oldest first.
+    pub(super) fn series_ids(&self) -> Vec<SeriesId> {
+        let mut seen = BTreeSet::new();
+        let all = self.backups.iter().map(|backup| SeriesId::of(&backup.manifest));
+        all.filter(|id| seen.insert(id.clone())).collect()
+    }
+
+    /// The name of each snapshot's history, by the name of the snapshot's data.
+    #[must_use]
+    pub fn history_names(&self) -> BTreeMap<String, String> {
+        let mut names = BTreeMap::new();
+        for history in self.histories() {
+            let snapshots = history.series.iter().flat_map(|series| &series.snapshots);
+            names.extend(snapshots.map(|snapshot| (snapshot.object.clone(), history.name.clone())));
+        }
+        names
+    }
+
+    /// Whether a name stands for exactly one of its histories.
+    #[must_use]
+    pub fn has_history(&self, name: &str) -> bool {
+        named(&self.histories(), name).is_some()
+    }
+
+    /// The series that a segment's tag stands for. A tag has only a digest of the cluster's
     /// identity (the *family*), so the result is `None` unless some manifest has the same digest.
-    pub(super) fn history_of(&self, tag: &str) -> Option<HistoryId> {
+    pub(super) fn series_of_tag(&self, tag: &str) -> Option<SeriesId> {
         let relative = self.manifests().find(|manifest| family_of(manifest) == family_in(tag))?;
-        Some(HistoryId { cluster: relative.cluster_lineage(), number: history_in(tag) })
+        Some(SeriesId { cluster: relative.cluster_lineage(), number: history_in(tag) })
     }
 
     /// The lineages in which a restore by hand is known to begin a new history. Up to release 0.5.0
     /// only a continuous backup did that, so the revisions of the others order nothing.
-    pub(super) fn recorded(&self) -> BTreeSet<ClusterLineage> {
+    fn recorded(&self) -> BTreeSet<ClusterLineage> {
         let is_recorded = |manifest: &&Manifest| {
-            manifest.history > 0 || self.segments_of(&tag_of(manifest)).next().is_some()
+            manifest.history > 0
+                || manifest.descent.is_some()
+                || self.segments_of(&tag_of(manifest)).next().is_some()
         };
         self.manifests().filter(is_recorded).map(Manifest::cluster_lineage).collect()
     }
@@ -132,6 +144,12 @@ impl Catalog {
         self.unusable.retain(|snapshot| snapshot.manifest.as_ref().is_none_or(&is_wanted));
     }
 
+    /// Like [`Self::retain_snapshots`], but the other snapshots still count for the latest state.
+    pub(super) fn set_aside_others(&mut self, is_own: impl Fn(&Manifest) -> bool) {
+        self.foreign = self.manifests().filter(|manifest| !is_own(manifest)).cloned().collect();
+        self.retain_snapshots(is_own);
+    }
+
     /// The size of the snapshots and the segments.
     pub(super) fn bytes(&self) -> u64 {
         self.backups.iter().map(|backup| &backup.manifest.bytes).chain(self.segments.values()).sum()
@@ -142,26 +160,18 @@ impl Catalog {
         self.backups.iter().filter(move |backup| tag_of(&backup.manifest) == wanted)
     }
 
-    /// The backups of a history, oldest first.
-    pub(super) fn backups_in<'a>(
-        &'a self,
-        history: &HistoryId,
-    ) -> impl DoubleEndedIterator<Item = &'a Backup> + use<'a> {
-        let history = history.clone();
-        self.backups.iter().filter(move |backup| HistoryId::of(&backup.manifest) == history)
-    }
-
     /// Forgets all histories but the one with this name.
     pub(super) fn keep_history(&mut self, name: &str) -> Result<(), Error> {
-        let mut known = Vec::from_iter(self.histories().iter().map(HistoryId::name));
-        if !known.iter().any(|other| other == name) {
-            known.dedup();
+        let histories = self.histories();
+        let Some(chosen) = named(&histories, name) else {
+            let is_shared = histories.iter().any(|history| history.has_name(name));
+            let problem = if is_shared { "stands for several histories" } else { "is not here" };
+            let known = Vec::from_iter(histories.iter().map(|history| &*history.name));
             let known = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
-            return Err(Error::Config(format!(
-                "--history: {name} is not here; there are: {known}"
-            )));
-        }
-        self.retain_snapshots(|manifest| manifest.history_name() == name);
+            return Err(Error::Config(format!("--history: {name} {problem}; there are: {known}")));
+        };
+        let chosen = Vec::from_iter(chosen.series.iter().map(|series| series.id.clone()));
+        self.retain_snapshots(|manifest| chosen.contains(&SeriesId::of(manifest)));
         let tags = BTreeSet::from_iter(self.manifests().map(tag_of));
         self.segments.retain(|segment, _| tags.contains(&segment.tag));
         self.unfinished.clear();
@@ -208,13 +218,10 @@ impl Catalog {
                 all.push((backup, Window { tag, first, last: first, from: time, until: time }));
             }
         }
-        let histories = self.histories();
-        let recorded = self.recorded();
+        let ranks = self.ranks(&self.histories());
         all.sort_by_cached_key(|(base, window)| {
-            let history = HistoryId::of(&base.manifest);
-            let rank = histories.iter().position(|other| *other == history);
-            let revision = recorded.contains(&history.cluster).then_some(window.last);
-            (rank, revision, window.until, window.last)
+            let rank = ranks.get(&SeriesId::of(&base.manifest));
+            (rank.map(|rank| rank.of_revision(window.last)), window.until, window.last)
         });
         all.into_iter().map(|(_, window)| window).collect()
     }

@@ -9,12 +9,13 @@ use std::collections::BTreeMap;
 use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
+use super::latest::History;
 use super::moment::{Moment, local_zone};
 use super::segment::{DIRECTORY, Segment};
-use super::tag::HistoryId;
+use super::tag::{SeriesId, tag_of};
 use super::timeline::is_step;
 use super::window::Window;
-use crate::manifest::{ClusterLineage, MANUAL_RUN, Name};
+use crate::manifest::{ClusterLineage, MANUAL_RUN, Manifest, Name};
 
 /// The last moment of a window.
 #[derive(Clone, Debug)]
@@ -23,6 +24,8 @@ pub struct End {
     pub cluster: ClusterLineage,
     /// The number of its history within that lineage.
     pub history: u32,
+    /// The name of that history, which other writers may share.
+    name: String,
     /// Its revision.
     pub revision: i64,
     /// Its time.
@@ -48,7 +51,13 @@ impl End {
     /// The name of its history, as `--history` takes it.
     #[must_use]
     pub fn history_name(&self) -> String {
-        self.cluster.history_name(self.history)
+        self.name.clone()
+    }
+
+    /// The same end, cut back to an earlier revision in this or an earlier window.
+    #[must_use]
+    pub fn cut_to(self, revision: i64, window: Window) -> Self {
+        Self { revision, window, ..self }
     }
 
     /// The IDs of the other etcd clusters that are not its ancestors.
@@ -64,8 +73,8 @@ impl End {
 
 /// A sign of how far etcd had come.
 struct Trace {
-    /// The history that the file belongs to. `None` if no manifest tells.
-    history: Option<HistoryId>,
+    /// The series that the file belongs to. `None` if no manifest tells.
+    history: Option<SeriesId>,
     revision: i64,
     time: Timestamp,
     /// Says what is lost, if no window reaches this far.
@@ -78,14 +87,20 @@ impl Catalog {
     pub fn ends(&self) -> Vec<End> {
         let windows = self.windows();
         let Some(newest) = windows.last() else { return Vec::new() };
-        let current = self.history_of(&newest.tag);
+        let histories = self.histories();
+        let history_of = |id: &SeriesId| histories.iter().find(|history| history.has(id));
+        let current = self.series_of_tag(&newest.tag).and_then(|id| history_of(&id));
+        let Some(current) = current else { return Vec::new() };
         let beyond = self.traces_beyond(newest);
-        let is_superseded =
-            beyond.iter().any(|trace| trace.history.is_some() && trace.history != current);
-        let candidates = self.ambiguity().map(|doubt| doubt.candidates()).unwrap_or_default();
+        let has_successor =
+            beyond.iter().filter_map(|trace| trace.history.as_ref()).any(|id| !current.has(id));
+        let is_ambiguous = histories.iter().filter(|history| history.is_candidate).count() > 1;
+        let bases = self.backups.iter().rev().map(|backup| (tag_of(&backup.manifest), backup));
+        let bases = BTreeMap::from_iter(bases);
         let mut ends = Vec::<End>::new();
         for window in windows.into_iter().rev() {
-            let Some(base) = self.backups_of(&window.tag).next() else { continue };
+            let Some(base) = bases.get(&window.tag) else { continue };
+            let Some(history) = history_of(&SeriesId::of(&base.manifest)) else { continue };
             let is_shadowed = ends
                 .iter()
                 .any(|newer| newer.window.tag != window.tag && newer.window.has(window.last));
@@ -93,10 +108,11 @@ impl Catalog {
                 Some(next) => next.precedes_gap || next.window.first > window.last,
                 None => !beyond.is_empty(),
             };
-            let is_candidate = candidates.contains(&base.manifest.history_name());
-            let is_earlier = is_superseded || current != Some(HistoryId::of(&base.manifest));
+            let is_candidate = is_ambiguous && history.is_candidate;
+            let is_earlier = has_successor || current.id != history.id;
             ends.push(End {
-                cluster: base.manifest.cluster_lineage(),
+                cluster: cluster_of(&base.manifest, history),
+                name: history.name.clone(),
                 history: base.manifest.history,
                 revision: window.last,
                 time: window.until,
@@ -125,55 +141,56 @@ impl Catalog {
             .then(|| format!("the newest data cannot be restored: {losses}; {advice}"))
     }
 
-    /// What a user who asks for the newest moment might not expect: that it is ambiguous, that it is
-    /// not of the only cluster here, or that it cannot be restored.
+    /// What a user who asks for the newest moment might not expect: that it is ambiguous, that its
+    /// recording is missing, or that it cannot be restored.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let question = self.ambiguity().map(|ambiguity| ambiguity.question(&local_zone()));
-        let doubt = question.or_else(|| self.other_cluster());
         let newest = self.backups.last().map(|backup| &backup.name);
         let passed_over =
             self.unfinished.iter().filter(|name| self.segments.is_empty() && Some(*name) > newest);
         let passed_over = passed_over.map(|name| trace_of_unfinished(name).loss);
-        passed_over.chain(doubt).chain(self.unreachable()).collect()
+        let losses = self.missing_recording().into_iter().chain(self.unreachable());
+        passed_over.chain(question).chain(losses).collect()
     }
 
-    fn other_cluster(&self) -> Option<String> {
-        let superseded = self.superseded();
-        let mut histories = self.histories();
-        histories.retain(|history| !superseded.contains(&history.name()));
-        let mut lineages = histories.into_iter().map(|history| history.cluster);
-        let newest = lineages.next_back()?;
-        // A restore by the operator gives a cluster another ID too, and a higher lineage.
-        let other = lineages.rfind(|other| {
-            other.cluster_uid != newest.cluster_uid
-                || other.lineage == newest.lineage && other.cluster_id != newest.cluster_id
-        })?;
-        Some(format!(
-            "there are backups of several etcd clusters here; the newest moment is of {}, and not \
-             of {}",
-            newest.cluster_id, other.cluster_id
-        ))
+    /// Describes the loss if the newest snapshot is of a continuous backup, and has no segment at all.
+    /// A recorder stores a segment before it asks for a snapshot.
+    #[must_use]
+    pub fn missing_recording(&self) -> Option<String> {
+        let newest = self.backups.last().filter(|backup| backup.manifest.is_recorded())?;
+        let tag = tag_of(&newest.manifest);
+        let mut segments = self.segments_of(&tag).chain(&self.damaged_segments);
+        (!segments.any(|segment| segment.tag == tag)).then(|| {
+            format!(
+                "{} is a snapshot of a continuous backup, but its changes in {DIRECTORY}/ are \
+                 missing, and with them all writes after revision {}; if this is a copy, copy the \
+                 subdirectories too",
+                newest.name.data(),
+                newest.manifest.revision
+            )
+        })
     }
 
     /// The traces that are newer than the end of a window, by the order of the catalog.
     fn traces_beyond(&self, window: &Window) -> Vec<Trace> {
-        let Some(own) = self.history_of(&window.tag) else { return Vec::new() };
-        let is_recorded = self.recorded().contains(&own.cluster);
-        let is_other_lineage = |other: &ClusterLineage| {
-            other.cluster_uid == own.cluster.cluster_uid && other.lineage != own.cluster.lineage
-        };
-        let superseded = self.superseded();
-        let is_newer = |trace: &Trace| match &trace.history {
-            Some(other) if *other != own && superseded.contains(&other.name()) => false,
-            Some(other) if is_other_lineage(&other.cluster) => {
-                other.cluster.lineage > own.cluster.lineage
+        let Some(id) = self.series_of_tag(&window.tag) else { return Vec::new() };
+        let histories = self.histories();
+        let ranks = self.ranks(&histories);
+        let Some(rank) = ranks.get(&id) else { return Vec::new() };
+        let Some(own) = histories.get(rank.position) else { return Vec::new() };
+        let is_recorded = rank.has_rising_revisions;
+        let is_newer = |trace: &Trace| {
+            let is_later = trace.time >= window.until;
+            let Some(other) = &trace.history else { return is_later };
+            match ranks.get(other) {
+                Some(of_other) if of_other.position != rank.position => {
+                    of_other.position > rank.position
+                }
+                Some(_) if is_recorded => trace.revision > window.last,
+                Some(_) => is_later,
+                None => follows(other, own).unwrap_or(is_later),
             }
-            Some(other) if other.cluster == own.cluster && other.number != own.number => {
-                other.number > own.number
-            }
-            Some(other) if *other == own && is_recorded => trace.revision > window.last,
-            Some(_) | None => trace.time >= window.until,
         };
         // Among periodic backups, one without a manifest has failed or is being written.
         let is_continuous = !self.segments.is_empty();
@@ -188,7 +205,7 @@ impl Catalog {
 
     fn traces_of_snapshots(&self) -> impl Iterator<Item = Trace> {
         self.unusable.iter().map(|snapshot| Trace {
-            history: snapshot.manifest.as_ref().map(HistoryId::of),
+            history: snapshot.manifest.as_ref().map(SeriesId::of),
             revision: snapshot.manifest.as_ref().map_or(0, |manifest| manifest.revision),
             time: begun_by(&snapshot.name),
             loss: snapshot.why.clone(),
@@ -205,7 +222,7 @@ impl Catalog {
             }
         }
         last_of_tag.into_values().map(|Segment { tag, last, until, .. }| Trace {
-            history: self.history_of(tag),
+            history: self.series_of_tag(tag),
             revision: *last,
             time: *until,
             loss: format!(
@@ -214,6 +231,30 @@ impl Catalog {
             ),
         })
     }
+}
+
+/// `snapshot save` knows neither the EtcdCluster nor its lineage, but another writer of the history may.
+fn cluster_of(snapshot: &Manifest, history: &History<'_>) -> ClusterLineage {
+    if snapshot.cluster.is_empty() {
+        history.id.cluster.clone()
+    } else {
+        snapshot.cluster_lineage()
+    }
+}
+
+/// Whether a series that has only segments has begun after a history, if the counters show that.
+fn follows(id: &SeriesId, history: &History<'_>) -> Option<bool> {
+    if history.claims.iter().any(|claim| claim.history == id.long_name()) {
+        return Some(false);
+    }
+    let counters = |id: &SeriesId| (id.cluster.lineage, id.number);
+    let is_comparable = |own: &&SeriesId| {
+        own.cluster == id.cluster
+            || own.cluster.cluster_uid == id.cluster.cluster_uid
+                && own.cluster.lineage != id.cluster.lineage
+    };
+    let own = history.series.iter().map(|series| &series.id).find(is_comparable)?;
+    Some(counters(id) > counters(own))
 }
 
 /// A snapshot without a manifest is no sign of loss if it began near the window's end: it is still

@@ -14,10 +14,12 @@ use jiff::tz::TimeZone;
 use super::catalog::Catalog;
 use super::chain::{Chain, Cut, Witness};
 use super::ends::End;
+use super::latest::History;
 use super::moment::Moment;
+use super::placement::grace;
 use super::recorder::RECORDING_DELAY;
 use super::segment::Segment;
-use super::tag::{HistoryId, tag_of};
+use super::tag::{SeriesId, tag_of};
 use super::timeline::{LONGEST_PAUSE, reached, timed_runs};
 use super::window::{Window, find};
 use crate::error::Error;
@@ -99,11 +101,16 @@ impl Catalog {
         other: &Window,
         zone: &TimeZone,
     ) -> Result<(), Error> {
-        let name_of = |window: &Window| {
-            self.history_of(&window.tag).map(|history| history.name()).unwrap_or_default()
+        let histories = self.histories();
+        let history_of = |window: &Window| {
+            let id = self.series_of_tag(&window.tag)?;
+            histories.iter().find(|history| history.has(&id))
         };
-        let chosen_name = name_of(chosen);
-        let other_name = name_of(other);
+        let Some((of_chosen, of_other)) = history_of(chosen).zip(history_of(other)) else {
+            return Ok(());
+        };
+        let chosen_name = &of_chosen.name;
+        let other_name = &of_other.name;
         let common_time = other.until.min(chosen.until).since(other.from.max(chosen.from));
         let is_shown_twice = matches!(moment, Moment::Time(_)) && common_time > LONGEST_PAUSE;
         let both = || format!("{}, and in {}", other.describe(zone), chosen.describe(zone));
@@ -117,11 +124,9 @@ impl Catalog {
             }
             return Ok(());
         }
-        let is_rival =
-            self.ambiguity().is_some_and(|doubt| doubt.candidates().contains(&other_name));
         let has_same_time = is_shown_twice
-            || matches!(moment, Moment::Time(_)) && self.have_run_together(&chosen.tag, &other.tag);
-        if is_rival || has_same_time && !self.superseded().contains(&other_name) {
+            || matches!(moment, Moment::Time(_)) && have_run_together(of_chosen, of_other);
+        if of_other.is_candidate || has_same_time && !of_other.is_superseded {
             return Err(Error::Config(format!(
                 "two histories have that moment: it is in {}. Choose one with --history {other_name} \
                  or --history {chosen_name}, or name a revision that only one has",
@@ -249,9 +254,9 @@ impl Catalog {
     /// The last snapshot that was taken after a window's end and yet has an earlier revision, with the
     /// segment that has this revision. Either etcd has gone back, or a clock.
     pub(super) fn chain_of_late_snapshot(&self, window: &Window) -> Option<Chain> {
-        let history = self.history_of(&window.tag)?;
+        let history = self.series_of_tag(&window.tag)?;
         let late = self.backups.iter().filter(|backup| {
-            HistoryId::of(&backup.manifest) == history
+            SeriesId::of(&backup.manifest) == history
                 && backup.manifest.revision < window.last
                 && reached(backup) > window.until
         });
@@ -304,6 +309,14 @@ impl Catalog {
         let last_closed = closed.iter().map(|segment| segment.last).fold(window.first, i64::max);
         KnownAt { least: last_closed.min(window.last), open }
     }
+}
+
+/// Whether two etcds have run at the same time. A time that both have may then mean either, even after
+/// a restore has abandoned both.
+fn have_run_together(one: &History<'_>, other: &History<'_>) -> bool {
+    let (earlier, later) =
+        if one.first.time <= other.first.time { (one, other) } else { (other, one) };
+    earlier.last.time > later.first.time + grace(later.id.cluster.lineage, earlier)
 }
 
 /// Waits until the store's last moment is of this lineage, which may be only seconds old.

@@ -19,7 +19,9 @@
 //! | Owner | The program that runs a recorder, takes its snapshots and reports its state |
 //! | Standby | A bucket's second recorder, which stores only what the active one has missed |
 //! | Lineage | A cluster's life between two restores or recoveries by the operator |
-//! | History | A part of a lineage in which each revision number means one write (see `tag`) |
+//! | History | The life of one etcd, in which each revision number means one write (see `latest`) |
+//! | Series | What one writer has stored of a history |
+//! | Claim | A manifest's statement that another history is replaced |
 //! | Family | A digest of the backup's name, the cluster, its lineage and the recipients |
 //! | Tag | A family and the number of a history. Each segment's name starts with one |
 //! | Gap | Revisions that no segment has |
@@ -63,8 +65,13 @@
 //! | | `timeline` | Joins segments into runs |
 //! | | `window` | Finds a moment among the windows |
 //! | | `ends` | Whether data after the newest window is lost |
-//! | | `ambiguity` | Whether another history may have the latest state |
 //! | | `check` | Reads all files to find damage |
+//! | Histories | `series` | What each writer has stored |
+//! | | `latest` | Which history has the latest state |
+//! | | `legacy` | Reads older manifests for `latest` |
+//! | | `ambiguity` | The question, and what the retention keeps until it is answered |
+//! | | `placement` | To which history a new snapshot belongs, and what it replaces |
+//! | | `origin` | Asks etcd and the store for `placement` |
 //! | Restoring | `moment` | Parses a moment |
 //! | | `extract` | Tries chains until one is intact |
 //! | | `lookup` | Finds the chains to a moment |
@@ -86,13 +93,17 @@ mod extract;
 mod fold;
 mod former;
 mod joints;
+mod latest;
+mod legacy;
 mod listing;
 mod lookup;
 mod merge;
 mod moment;
 mod newest;
 mod notice;
+mod origin;
 mod part;
+mod placement;
 mod receive;
 mod record;
 mod recorder;
@@ -100,6 +111,7 @@ mod report;
 mod resume;
 mod retain;
 mod segment;
+mod series;
 mod source;
 mod state;
 mod tag;
@@ -123,10 +135,11 @@ pub use former::former_copy;
 pub use jiff::tz::TimeZone;
 pub use lookup::{until_lineage_recorded, until_recorded};
 pub use moment::{Moment, MomentError, local_zone};
-pub(crate) use newest::{NewestHistory, Wanted};
 pub use notice::Notice;
+pub use origin::OtherRecordings;
+pub(crate) use origin::{Origin, is_restored};
 pub use recorder::{Connect, RECORDING_DELAY, Recorder};
-pub use resume::history_apart_from_recording;
+pub use resume::other_recordings;
 pub use segment::{Segment, verify};
 pub use source::{Changes, Source};
 pub use state::{SNAPSHOTS, SnapshotSpace, State};

@@ -18,6 +18,8 @@ pub enum Notice<'a> {
     /// stored one, but their content cannot be compared, for example after a compaction. etcd may
     /// have been restored, and have reached that number with other writes.
     Unproven(i64),
+    /// It begins a new history, because the snapshots in the store are of another etcd.
+    Replaced,
     /// It has stored a segment.
     Stored(&'a Segment),
     /// It has taken a snapshot.
@@ -48,6 +50,10 @@ impl fmt::Display for Notice<'_> {
                 f,
                 "nothing shows that etcd's revision {revision} is the one that was recorded here; \
                  recording a new history, and keeping the old one"
+            ),
+            Self::Replaced => f.write_str(
+                "etcd was restored or replaced since the last snapshot here; recording a new \
+                 history, and keeping the old one",
             ),
             Self::Stored(segment) => write!(f, "stored {}", segment.name()),
             Self::BackedUp(name) => write!(f, "took the snapshot {}", name.data()),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use etcd_operator_etcd::pauses::Pauses;
+use etcd_operator_types::ClusterId;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -50,25 +51,36 @@ impl Recorder<'_> {
     pub async fn run(&self) -> Result<Infallible, Error> {
         check_recipients(&self.request.recipients)?;
         self.store.check_confidential(&self.request.recipients)?;
-        let cluster_id = self.member(self.request.cluster_id).await?.cluster_id;
-        let newest =
-            NewestHistory::find(self.store, self.request, cluster_id, Wanted::NewestFrom(0))
-                .await?;
-        let recorded = Recorded::new(self.request, cluster_id, newest.number);
-        tokio::select! {
-            never = self.keep_watching(&recorded) => Ok(never),
-            never = self.keep_up(&recorded) => Ok(never),
+        let mut cluster_id = self.member(self.request.cluster_id).await?.cluster_id;
+        loop {
+            let newest =
+                NewestHistory::find(self.store, self.request, cluster_id, Wanted::NewestFrom(0))
+                    .await?;
+            let recorded = Recorded::new(self.request, cluster_id, newest.id.number);
+            cluster_id = tokio::select! {
+                other = self.keep_watching(&recorded) => other,
+                never = self.keep_up(&recorded) => return Ok(never),
+            };
+            self.state.set_history(None);
         }
     }
 
-    /// Opens one watch after the other.
-    async fn keep_watching(&self, recorded: &Recorded) -> Infallible {
+    /// Opens one watch after the other, until etcd has another cluster ID. That happens in a restore
+    /// with a new token, and only counts if the request names no ID.
+    async fn keep_watching(&self, recorded: &Recorded) -> ClusterId {
         let mut position = Position::start_of(recorded.tag());
         let mut pauses = Pauses::doubling(RETRY_INTERVAL, LONGEST_RETRY);
         loop {
             let before = position.time;
             let Err(error) = self.watch(recorded, &mut position).await;
             self.tell(Notice::Failed(&error));
+            if self.request.cluster_id.is_none()
+                && self.member(Some(recorded.cluster_id)).await.is_err()
+                && let Ok(other) = self.member(None).await
+                && other.cluster_id != recorded.cluster_id
+            {
+                return other.cluster_id;
+            }
             // Back off while the store fails, because each attempt makes etcd send the same
             // revisions again.
             let is_repeated =

@@ -16,7 +16,7 @@ use super::notice::Notice;
 use super::segment::Segment;
 use super::source::Source;
 use super::state::{Role, State};
-use super::tag::{family, history_in, tag};
+use super::tag::{SeriesId, family, history_in, tag};
 use super::tail::{Detail, Tail};
 use crate::encryption::Cipher;
 use crate::error::Error;
@@ -139,6 +139,10 @@ impl Recorded {
     pub(super) fn switch_to(&self, history: u32) {
         self.notice(history);
         self.history.store(history, Relaxed);
+    }
+
+    pub(super) fn series(&self) -> SeriesId {
+        SeriesId { cluster: self.lineage.clone(), number: self.history() }
     }
 
     pub(super) fn tag(&self) -> String {

@@ -12,27 +12,34 @@
 //! | 120 | are compacted | leaves a gap, and continues with 121 |
 //! | 100 | are compacted | begins a new history |
 //! | 90 | are not compared | begins a new history |
+//!
+//! The recorder also begins a new history if a snapshot would, as when etcd has the data of another
+//! Kubernetes cluster (see `placement`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_etcd::overlap::Relation;
-use tokio::time::timeout;
+use etcd_operator_types::Timestamp;
+use tokio::time::{Instant, sleep, timeout};
 
-use super::newest::{NewestHistory, Wanted};
+use super::newest::{NewestHistory, Wanted, ends_after};
 use super::notice::Notice;
+use super::origin::{OtherRecordings, is_restored};
+use super::placement::Writer;
 use super::receive::next;
-use super::recorder::{Position, Recorded, Recorder};
+use super::recorder::{Position, RECORDING_DELAY, Recorded, Recorder};
 use super::segment::{Reader, Segment};
 use super::source::{Changes, Source};
 use super::tag::tag;
 use super::tail::{Detail, TAIL_LENGTH, Tail, Tails, digest};
+use super::timeline::is_step;
 use crate::encryption::note_of;
 use crate::error::Error;
 use crate::request::Request;
 use crate::store::Store;
-use crate::take::is_restored;
 
 /// The most revisions that a watch catches up on. From further behind, a new snapshot costs etcd
 /// less.
@@ -88,7 +95,7 @@ impl Recorder<'_> {
         let mut next = position.clone();
         let resumed = self.open_watch(etcd, recorded, position, &mut next).await?;
         *position = next;
-        self.state.set_history(position.history());
+        self.state.set_history(Some(position.history()));
         Ok(resumed)
     }
 
@@ -119,6 +126,11 @@ impl Recorder<'_> {
             }
         }
         recorded.switch_to(position.history());
+
+        if found.divergence.is_none() && self.has_left(etcd, &found).await? {
+            self.begin_history(recorded, position, Notice::Replaced)?;
+            return watch_from_now(etcd, found.current, highest.max(position.history())).await;
+        }
 
         let Comparison { stored, current, divergence, continuation } = found;
         let snapshots = stored.snapshots_of(&position.tag);
@@ -158,8 +170,8 @@ impl Recorder<'_> {
     ) -> Result<Comparison, Error> {
         let stored =
             NewestHistory::find(self.store, self.request, recorded.cluster_id, wanted).await?;
-        if position.history() != stored.number {
-            *position = Position::start_of(tag(&recorded.family, stored.number));
+        if position.history() != stored.id.number {
+            *position = Position::start_of(tag(&recorded.family, stored.id.number));
         }
         if let Some(segment) = stored.last_segment_of(&position.tag)
             && segment.last > position.revision
@@ -182,6 +194,25 @@ impl Recorder<'_> {
             }
         }
         Ok(found)
+    }
+
+    /// Whether the manifests show that etcd is not the one whose history the recorder would add to.
+    async fn has_left(&self, etcd: &dyn Source, found: &Comparison) -> Result<bool, Error> {
+        let status = etcd.status(CALL_TIMEOUT).await?;
+        let writer = Writer::of(etcd, &status, self.request).await?;
+        let writer = Writer { revision: found.current, ..writer };
+        let id = &found.stored.id;
+        let histories = found.stored.catalog.histories();
+        let continued = writer.continued(&histories);
+        let Some(own) = histories.iter().find(|history| history.has(id)) else {
+            // A writer that is new here must not share its number with another etcd's history.
+            let mut others = histories.iter().filter(|history| writer.has_id_of(history));
+            let is_taken = others.any(|history| history.id.number == id.number);
+            return Ok(is_taken && continued.is_none() && found.stored.revision == 0);
+        };
+        // Another writer may have noticed a restore while this one was away.
+        let is_replaced = !own.is_candidate && !continued.is_some_and(|history| history.has(id));
+        Ok(!writer.can_continue(own) || is_replaced && found.continuation.is_none())
     }
 
     async fn position_after(&self, segment: &Segment) -> Result<Position, Error> {
@@ -223,20 +254,42 @@ impl Recorder<'_> {
     }
 }
 
-/// The number of a new history for a snapshot that no recorder has asked for, if the newest history
-/// is a recording that this etcd is not shown to continue. A clone has the same cluster ID, and its
-/// snapshot would otherwise become the end of that recording.
+/// Finds the recordings that have etcd's cluster ID, and are of another etcd. A clone has the same ID,
+/// and its snapshot would otherwise become the end of such a recording.
 ///
 /// # Errors
 /// When etcd or the store fails.
-pub async fn history_apart_from_recording(
+pub async fn other_recordings(
     etcd: &dyn Source,
     store: &Store,
     request: &Request,
-) -> Result<Option<u32>, Error> {
+    now: Timestamp,
+) -> Result<OtherRecordings, Error> {
     let (cluster_id, _) = etcd.revision(CALL_TIMEOUT).await?;
-    let stored = NewestHistory::find(store, request, cluster_id, Wanted::NewestFrom(0)).await?;
-    let Some(segment) = stored.last_segment() else { return Ok(None) };
+    let mut stored = NewestHistory::find(store, request, cluster_id, Wanted::NewestFrom(0)).await?;
+    stored.add_ends(store).await?;
+    let catalog = &stored.catalog;
+    let mut others = Vec::new();
+    for tag in BTreeSet::from_iter(catalog.segments.keys().map(|segment| &segment.tag)) {
+        let series = catalog.series_of_tag(tag);
+        let series = series.filter(|id| id.cluster.cluster_id == stored.id.cluster.cluster_id);
+        let longest = catalog.segments_of(tag).max_by_key(|segment| (segment.last, -segment.after));
+        if let Some((series, segment)) = series.zip(longest)
+            && contradicts(etcd, store, segment, now).await?
+        {
+            others.push(series);
+        }
+    }
+    Ok(OtherRecordings(others))
+}
+
+/// Whether a recording, which ends with the revision of this segment, is shown to be of another etcd.
+async fn contradicts(
+    etcd: &dyn Source,
+    store: &Store,
+    segment: &Segment,
+    now: Timestamp,
+) -> Result<bool, Error> {
     let mut end = Position::at_end_of(segment);
     // A segment that is damaged, or was just merged, has no tail to compare.
     if let Ok(bytes) = store.get(&segment.name()).await {
@@ -244,14 +297,43 @@ pub async fn history_apart_from_recording(
     }
     let (_, current) = etcd.revision(CALL_TIMEOUT).await?;
     if current < end.revision {
-        return Ok(Some(stored.highest.saturating_add(1)));
+        return Ok(true);
     }
-    let is_apart = match replay(etcd, end.revision, BRIEF_WAIT).await? {
-        Some(replay) => matches!(replay.relation_to(&end), Relation::Diverged { .. }),
-        // A bump compacts all earlier revisions. Only a restored etcd can have had one.
-        None => current > end.revision && is_restored(&etcd.status(CALL_TIMEOUT).await?),
-    };
-    Ok(is_apart.then(|| stored.highest.saturating_add(1)))
+    match replay(etcd, end.revision, BRIEF_WAIT).await? {
+        Some(replay) => Ok(matches!(replay.relation_to(&end), Relation::Diverged { .. })),
+        // A bump compacts all earlier revisions, but so does any compaction.
+        None if is_restored(&etcd.status(CALL_TIMEOUT).await?) => {
+            stays_behind(store, segment, current, now).await
+        }
+        None => Ok(false),
+    }
+}
+
+/// Whether a running recorder goes on storing segments that lack etcd's `current` revision. It reads
+/// its own etcd's revision for each segment, so it then records another etcd.
+async fn stays_behind(
+    store: &Store,
+    segment: &Segment,
+    current: i64,
+    now: Timestamp,
+) -> Result<bool, Error> {
+    let last_stored = async || ends_after(store, &segment.tag, segment.after).await;
+    let first = last_stored().await?.pop().filter(|last| !is_step(last.until, now));
+    let Some(first) = first else { return Ok(false) };
+    let mut last = first.clone();
+    let mut stored_at = Instant::now();
+    while last.last < current && stored_at.elapsed() < RECORDING_DELAY {
+        // The segment after `first` may have been closed before `current` was read.
+        if last.from > first.until {
+            return Ok(true);
+        }
+        sleep(BRIEF_WAIT).await;
+        if let Some(next) = last_stored().await?.pop().filter(|next| *next != last) {
+            last = next;
+            stored_at = Instant::now();
+        }
+    }
+    Ok(false)
 }
 
 impl Position {

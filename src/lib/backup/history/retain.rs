@@ -16,7 +16,7 @@ use etcd_operator_types::Timestamp;
 use super::ambiguity::Protected;
 use super::catalog::Catalog;
 use super::segment::Segment;
-use super::tag::{HistoryId, tag_of};
+use super::tag::{SeriesId, tag_of};
 use super::timeline::{Run, reached, recorded_since, timed_runs};
 use crate::manifest::Name;
 use crate::store::Backup;
@@ -26,7 +26,7 @@ pub(super) struct Limits<'a> {
     /// The tag that is being recorded.
     pub(super) tag: &'a str,
     /// The history of that tag.
-    pub(super) history: HistoryId,
+    pub(super) history: SeriesId,
     pub(super) window: Duration,
     pub(super) bytes: u64,
     /// A segment of this size is about to be added.
@@ -85,7 +85,7 @@ impl Part<'_> {
 /// choose among ambiguous histories.
 pub(super) fn removals(own: &Catalog, limits: &Limits<'_>) -> Vec<Removal> {
     let ranks = ranks(own, limits);
-    let protected = own.protected(Some(&limits.history.name()));
+    let protected = own.protected_beside(Some(&limits.history));
     let parts = parts(own, &ranks, &protected);
     let expiry = Expiry { own, limits, runs: runs_by_rank(own, &ranks) };
     let mut all = Vec::new();
@@ -170,13 +170,13 @@ fn removals_for_room(
 
 /// The position of each tag's history, from 1. The one that is being recorded is the last.
 fn ranks(own: &Catalog, limits: &Limits<'_>) -> BTreeMap<String, usize> {
-    let mut earlier = own.histories();
+    let mut earlier = own.series_ids();
     earlier.retain(|history| *history != limits.history);
-    let rank = |wanted: &HistoryId| {
+    let rank = |wanted: &SeriesId| {
         1 + earlier.iter().position(|history| history == wanted).unwrap_or(earlier.len())
     };
     let manifests = own.backups.iter().map(|backup| &backup.manifest);
-    let known = manifests.map(|manifest| (tag_of(manifest), rank(&HistoryId::of(manifest))));
+    let known = manifests.map(|manifest| (tag_of(manifest), rank(&SeriesId::of(manifest))));
     known.chain([(limits.tag.to_owned(), rank(&limits.history))]).collect()
 }
 

@@ -23,7 +23,7 @@ use super::notice::Notice;
 use super::report::{Summary, if_news};
 use super::retain::{Cause, Removal};
 use super::segment::Segment;
-use super::tag::history_in;
+use super::tag::{SeriesId, history_in};
 use crate::encryption::Cipher;
 use crate::error::{Error, FailureReason};
 
@@ -172,8 +172,8 @@ impl State {
         self.known().history
     }
 
-    pub(super) fn set_history(&self, history: u32) {
-        self.known().history = Some(history);
+    pub(super) fn set_history(&self, history: Option<u32>) {
+        self.known().history = history;
     }
 
     /// Notes that a quorum has just confirmed this revision as etcd's current one.
@@ -181,9 +181,9 @@ impl State {
         self.known().unstored.insert(revision, Instant::now());
     }
 
-    /// Notes whether the latest state is ambiguous. `own` names the history that is being recorded.
+    /// Notes whether the latest state is ambiguous. `own` is the series that is being recorded.
     /// Returns the text of an ambiguity that is news.
-    pub(super) fn update_ambiguity(&self, own: &str) -> Option<String> {
+    pub(super) fn update_ambiguity(&self, own: &SeriesId) -> Option<String> {
         let mut known = self.known();
         let text = known.copy.catalog.ambiguity().map(|ambiguity| ambiguity.summary(own));
         let last = std::mem::replace(&mut known.ambiguity, text.clone().unwrap_or_default());
@@ -312,6 +312,7 @@ impl State {
             Notice::Gap(..)
             | Notice::Diverged(_)
             | Notice::Unproven(_)
+            | Notice::Replaced
             | Notice::BackedUp(_)
             | Notice::Shortened(_)
             | Notice::Ambiguous(_)

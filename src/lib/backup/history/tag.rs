@@ -19,23 +19,33 @@ use crate::manifest::{ClusterLineage, Manifest};
 
 const FAMILY_DIGITS: usize = 16;
 
-/// Identifies a history, in which each revision number stands for one write.
+/// Identifies what one writer stores of one history (see `series`).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct HistoryId {
+pub(super) struct SeriesId {
     pub(super) cluster: ClusterLineage,
     /// See [`Manifest::history`].
     pub(super) number: u32,
 }
 
-impl HistoryId {
+impl SeriesId {
     pub(super) fn of(snapshot: &Manifest) -> Self {
         Self { cluster: snapshot.cluster_lineage(), number: snapshot.history }
     }
 
-    /// Its name for the user.
+    /// Its short name, which the series of another writer may have too.
     pub(super) fn name(&self) -> String {
         self.cluster.history_name(self.number)
     }
+
+    /// Its short name, and a digest of its writer's UID.
+    pub(super) fn long_name(&self) -> String {
+        format!("{}-{:.8}", self.name(), hex(&Sha256::digest(&self.cluster.cluster_uid)))
+    }
+}
+
+/// Reverses [`SeriesId::long_name`].
+pub(super) fn short_name(long_name: &str) -> &str {
+    long_name.rsplit_once('-').map_or(long_name, |(short, _)| short)
 }
 
 /// Computes a family. It depends on the recipients (the public keys for encryption), so that the

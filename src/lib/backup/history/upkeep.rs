@@ -16,7 +16,7 @@ use super::notice::Notice;
 use super::recorder::{Recorded, Recorder};
 use super::retain::{Cause, Limits, removals};
 use super::segment::{self, Segment};
-use super::tag::{HistoryId, family_in, family_of, history_in};
+use super::tag::{family_in, family_of, history_in};
 use crate::error::Error;
 use crate::manifest::{Manifest, Name};
 use crate::progress::Progress;
@@ -132,8 +132,7 @@ impl Recorder<'_> {
         let pruned = self.prune(recorded, incoming).await;
         let supersedes = &self.request.supersedes;
         self.state.assess(announced, &recorded.tag(), self.window, supersedes, (self.clock)())?;
-        let own = recorded.lineage.history_name(recorded.history());
-        if let Some(text) = self.state.update_ambiguity(&own) {
+        if let Some(text) = self.state.update_ambiguity(&recorded.series()) {
             (self.notify)(Notice::Ambiguous(&text));
         }
         Ok(Updated { is_wholly_listed, pruned })
@@ -170,7 +169,7 @@ impl Recorder<'_> {
         let mut own = Catalog::of_snapshots(self.store).await?;
         let all = families(&own);
         let manifests = own.backups.len();
-        own.retain_snapshots(is_own);
+        own.set_aside_others(is_own);
         if let Some(current) = current {
             current.announced = announced;
             listing.end_with_snapshots(own);
@@ -212,7 +211,7 @@ impl Recorder<'_> {
         let room = self.state.room()?;
         let limits = Limits {
             tag: &recorded.tag(),
-            history: HistoryId { cluster: recorded.lineage.clone(), number: recorded.history() },
+            history: recorded.series(),
             window: self.window,
             bytes: room.history,
             incoming: if room.is_writable(incoming) { incoming } else { 0 },

@@ -394,7 +394,8 @@ fn truncate(message: &str) -> String {
     message.chars().take(MESSAGE_CHARS).collect()
 }
 
-/// Writes the status if it differs. This fails if the object has changed since it was read.
+/// Writes the status if it differs, and reports a new ambiguity as an Event. This fails if the object
+/// has changed since it was read.
 async fn write(context: &Context, backup: &EtcdBackup, status: EtcdBackupStatus) -> Result<()> {
     if status == current(backup) {
         return Ok(());
@@ -404,7 +405,11 @@ async fn write(context: &Context, backup: &EtcdBackup, status: EtcdBackupStatus)
         .api::<EtcdBackup>()
         .replace_status(&backup.name_any(), &PostParams::default(), &object)
         .await;
-    written.map(drop).map_err(api_error("writing the status of an EtcdBackup"))
+    written.map_err(api_error("writing the status of an EtcdBackup"))?;
+    if let Some(text) = object.ambiguity().filter(|text| backup.ambiguity() != Some(*text)) {
+        record_event(context, backup, EventType::Warning, "AmbiguousBackup", text).await;
+    }
+    Ok(())
 }
 
 async fn record_event(

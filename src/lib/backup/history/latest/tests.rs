@@ -1,0 +1,318 @@
+use jiff::tz::TimeZone;
+
+use super::*;
+use crate::descent::Descent;
+use crate::history::catalog::Unusable;
+use crate::history::moment::Moment;
+use crate::history::placement::{Identity, Number, Writer};
+use crate::history::tag::tag_of;
+use crate::history::timeline::tests::segment;
+use crate::manifest::Name;
+use crate::manifest::tests::manifest;
+use crate::store::Backup;
+
+/// A snapshot that release 0.6.0 has stored as `ID-LINEAGE.NUMBER`, with a time in minutes.
+fn snapshot(history: &str, revision: i64, minute: i64) -> Manifest {
+    let [cluster_id, lineage, number] = Vec::from_iter(history.split(['-', '.']))[..] else {
+        panic!("{history} is no name of a history");
+    };
+    Manifest {
+        cluster_id: cluster_id.into(),
+        lineage: lineage.parse().unwrap(),
+        history: number.parse().unwrap(),
+        revision,
+        taken: jiff::Timestamp::from_second(minute * 60).unwrap(),
+        operator_version: "0.6.0".into(),
+        ..manifest()
+    }
+}
+
+impl Manifest {
+    fn marked(self) -> Self {
+        Self { restored: true, ..self }
+    }
+
+    fn superseding(self, other: &str) -> Self {
+        Self { supersedes: vec![other.into()], ..self }
+    }
+
+    /// Taken by `snapshot save`.
+    fn manual(self) -> Self {
+        Self { cluster: String::new(), cluster_uid: String::new(), lineage: 0, ..self }
+    }
+
+    /// Taken by the EtcdBackup with this UID, of an external etcd.
+    fn external(self, uid: &str) -> Self {
+        Self { cluster: String::new(), cluster_uid: uid.into(), ..self }
+    }
+
+    /// Of the Kubernetes cluster in which kube-system and the EtcdCluster have this UID.
+    fn installed_as(self, uid: &str) -> Self {
+        let descent = Descent { kubernetes_uid: Some(uid.into()), ..Descent::default() };
+        Self { cluster_uid: uid.into(), descent: Some(descent), ..self }
+    }
+}
+
+fn catalog(manifests: &[Manifest]) -> Catalog {
+    let backup = |manifest: &Manifest| Backup {
+        name: Name { taken: manifest.taken, id: "run".into(), is_encrypted: false },
+        manifest: manifest.clone(),
+    };
+    Catalog::of_backups(manifests.iter().map(backup).collect())
+}
+
+/// Adds snapshots to a store as today's writers do. Those choose the numbers and the descents.
+fn write(store: &[Manifest], snapshots: &[Manifest]) -> Vec<Manifest> {
+    let mut store = store.to_vec();
+    for snapshot in snapshots {
+        let identity = Identity {
+            kubernetes: snapshot.descent.clone().and_then(|descent| descent.kubernetes_uid),
+            etcd_cluster: (!snapshot.cluster.is_empty()).then(|| snapshot.cluster_uid.clone()),
+        };
+        let writer = Writer {
+            cluster: snapshot.cluster_lineage(),
+            identity,
+            revision: snapshot.revision,
+            is_restored: snapshot.restored,
+            supersedes: &snapshot.supersedes,
+            contradicted: &[],
+        };
+        let of_same_id = store.iter().filter(|other| other.cluster_id == snapshot.cluster_id);
+        let unused = of_same_id.map(|other| other.history + 1).max().unwrap_or(0);
+        let now = Mark::of(snapshot).time;
+        let (history, descent) =
+            writer.place(&catalog(&store).histories(), Number::Free { unused }, now);
+        store.push(Manifest { history, descent: Some(descent), ..snapshot.clone() });
+    }
+    store
+}
+
+/// The last revision of each candidate, in ascending order.
+fn candidates(catalog: &Catalog) -> Vec<i64> {
+    let histories = catalog.histories();
+    let candidates = histories.iter().filter(|history| history.is_candidate);
+    let mut revisions = Vec::from_iter(candidates.map(|history| history.last.revision));
+    revisions.sort_unstable();
+    let latest = catalog.window_of(Moment::Latest, &TimeZone::UTC).ok().map(|window| window.last);
+    assert_eq!(latest, revisions.first().copied().filter(|_| revisions.len() == 1));
+    revisions
+}
+
+/// A case, the snapshots in the order in which they are stored, and the candidates.
+type Row = (&'static str, Vec<Manifest>, &'static [i64]);
+
+/// Production, and a rehearsal between two of its backups.
+fn rehearsed() -> Vec<Manifest> {
+    vec![snapshot("a-1.0", 50, 1), snapshot("b-2.0", 1050, 2).marked(), snapshot("a-1.0", 60, 3)]
+}
+
+fn after(first: Vec<Manifest>, then: impl IntoIterator<Item = Manifest>) -> Vec<Manifest> {
+    first.into_iter().chain(then).collect()
+}
+
+/// These have the same answer whichever release has written them.
+fn common_rows() -> Vec<Row> {
+    let first = || snapshot("a-1.0", 50, 1);
+    let settled = || after(rehearsed(), [snapshot("a-1.0", 70, 4).superseding("b-2.0")]);
+    vec![
+        ("the operator's restore", rehearsed()[..2].to_vec(), &[1050]),
+        ("a history that lives on", rehearsed(), &[60, 1050]),
+        ("a restore ends the doubt", after(rehearsed(), [snapshot("c-3.0", 2050, 4)]), &[2050]),
+        ("so does `supersedes`", settled(), &[70]),
+        (
+            "a superseded history is written again",
+            after(settled(), [snapshot("b-2.0", 1080, 5).marked()]),
+            &[70, 1080],
+        ),
+        (
+            "an empty etcd that overtakes",
+            vec![first(), snapshot("a-1.1", 1, 2), snapshot("a-1.1", 90, 3)],
+            &[50, 90],
+        ),
+        ("a restore by hand", vec![first(), snapshot("a-1.1", 30, 2).marked()], &[30]),
+        ("one with a new token", vec![first(), snapshot("b-1.0", 30, 2).marked()], &[30]),
+        (
+            "its mark wears off",
+            vec![first(), snapshot("a-1.1", 30, 2).marked(), snapshot("a-1.1", 90, 3)],
+            &[90],
+        ),
+        ("another cluster ID", vec![first(), snapshot("b-1.0", 90, 2)], &[50, 90]),
+        (
+            "installed again at the same address",
+            vec![first(), Manifest { cluster_uid: "new".into(), ..snapshot("a-1.0", 20, 2) }],
+            &[20, 50],
+        ),
+        (
+            "a job beside an EtcdBackup",
+            vec![first(), snapshot("a-1.0", 60, 2).manual(), snapshot("a-1.0", 70, 3)],
+            &[70],
+        ),
+        (
+            "that job's snapshot is replaced too",
+            vec![first(), snapshot("a-1.0", 60, 2).manual(), snapshot("b-2.0", 1050, 3)],
+            &[1050],
+        ),
+        (
+            "an EtcdBackup is created again",
+            vec![first().external("old"), snapshot("a-1.0", 60, 2).external("new")],
+            &[60],
+        ),
+    ]
+}
+
+#[test]
+fn the_manifests_of_earlier_releases_give_the_candidates() {
+    let first = || snapshot("a-1.0", 50, 1);
+    let of_0_5 = |snapshot| Manifest { operator_version: "0.5.0".into(), ..snapshot };
+    let rows: Vec<Row> = vec![
+        ("a next number without a fall", vec![first(), snapshot("a-1.1", 50, 2)], &[50]),
+        (
+            "that settles no earlier fall",
+            vec![first(), snapshot("a-1.1", 1, 2), snapshot("a-1.2", 60, 3)],
+            &[50, 60],
+        ),
+        ("a bump before there was a mark", vec![first(), of_0_5(snapshot("b-1.0", 90, 2))], &[90]),
+        (
+            "two histories name each other",
+            after(
+                rehearsed(),
+                [
+                    snapshot("a-1.0", 70, 4).superseding("b-2.0"),
+                    snapshot("b-2.0", 1060, 5).superseding("a-1.0"),
+                ],
+            ),
+            &[70, 1060],
+        ),
+    ];
+    for (case, store, expected) in common_rows().into_iter().chain(rows) {
+        assert_eq!(candidates(&catalog(&store)), expected, "{case}");
+    }
+}
+
+#[test]
+fn what_the_writers_write_down_gives_the_candidates() {
+    let first = || snapshot("a-1.0", 50, 10);
+    let reinstalled =
+        || vec![first().installed_as("lost"), snapshot("a-1.0", 90, 11).installed_as("blank")];
+    let restored = |uid| snapshot("b-2.0", 1050, 12).installed_as(uid).marked();
+    let rows: Vec<Row> = vec![
+        ("a blank cluster has passed the lost one", reinstalled(), &[50, 90]),
+        ("the blank cluster is restored", after(reinstalled(), [restored("blank")]), &[50, 1050]),
+        ("the lost cluster is rebuilt", after(reinstalled(), [restored("lost")]), &[1050]),
+        (
+            "the lost cluster comes back",
+            after(reinstalled(), [snapshot("a-1.0", 95, 12).installed_as("lost")]),
+            &[90, 95],
+        ),
+        (
+            "the other writer's clock is ahead",
+            vec![first().manual(), snapshot("a-1.0", 60, 6)],
+            &[60],
+        ),
+        ("the clock is set back in a restore", vec![first(), snapshot("b-2.0", 1050, 2)], &[1050]),
+        (
+            "a job follows the restore that another writer has noticed",
+            vec![
+                snapshot("a-1.0", 20, 9).manual(),
+                first(),
+                snapshot("a-1.0", 30, 11).marked(),
+                snapshot("a-1.0", 60, 12).marked().manual(),
+            ],
+            &[60],
+        ),
+        (
+            "the real recovery supersedes the cluster that had superseded its rehearsal",
+            after(
+                rehearsed(),
+                [
+                    snapshot("a-1.0", 70, 4).superseding("b-2.0"),
+                    snapshot("b-2.0", 1080, 5).marked().superseding("a-1.0"),
+                ],
+            ),
+            &[1080],
+        ),
+        (
+            "a clone writes again after the original has passed it",
+            vec![
+                first(),
+                snapshot("a-1.0", 30, 11).marked(),
+                snapshot("a-1.0", 60, 12),
+                snapshot("a-1.0", 35, 13).marked(),
+            ],
+            &[35, 60],
+        ),
+    ];
+    for (case, snapshots, expected) in common_rows().into_iter().chain(rows) {
+        assert_eq!(candidates(&catalog(&write(&[], &snapshots))), expected, "{case}");
+    }
+}
+
+#[test]
+fn the_next_snapshot_keeps_the_answer_of_older_manifests_when_those_are_pruned() {
+    let old = after(rehearsed(), [snapshot("c-3.0", 2050, 4), snapshot("c-3.0", 2060, 5)]);
+    let mut store = write(&old, &[snapshot("c-3.0", 2070, 6), snapshot("c-3.0", 2080, 7)]);
+    store.retain(|manifest| !(2050..2080).contains(&manifest.revision));
+    assert_eq!(candidates(&catalog(&store)), [2080]);
+}
+
+#[test]
+fn a_late_segment_is_covered_by_a_claim_and_a_recording_that_goes_on_is_not() {
+    let store = write(&[], &rehearsed()[..2]);
+    let with_segment_until = |second| {
+        let mut catalog = catalog(&store);
+        catalog.segments.insert(segment(&tag_of(&store[0]), [50, 55, 60, second]), 1);
+        catalog.sort();
+        candidates(&catalog)
+    };
+    assert_eq!(with_segment_until(130), [1050]);
+    assert_eq!(with_segment_until(140), [55, 1050]);
+}
+
+#[test]
+fn two_histories_never_share_a_name_and_each_can_be_chosen() {
+    let blank = Manifest { cluster_uid: "new".into(), ..snapshot("a-1.0", 20, 2) };
+    let store = [snapshot("a-1.0", 50, 1), blank];
+    let names = |store: &[Manifest]| catalog(store).ambiguity().unwrap().candidates();
+    assert_eq!(names(&write(&[], &store)), ["a-1.0", "a-1.1"]);
+
+    for (name, revision) in names(&store).iter().zip([50, 20]) {
+        let mut chosen = catalog(&store);
+        chosen.keep_history(name).unwrap();
+        assert_eq!(candidates(&chosen), [revision]);
+    }
+    let refusal = catalog(&store).keep_history("a-1.0").unwrap_err().to_string();
+    assert!(refusal.contains("stands for several histories"), "{refusal}");
+    let settling = snapshot("a-1.0", 60, 3).superseding(&names(&store)[1]);
+    assert_eq!(candidates(&catalog(&write(&store, &[settling]))), [60]);
+}
+
+#[test]
+fn a_time_that_two_clusters_had_is_a_question_even_after_both_were_abandoned() {
+    let later = [snapshot("a-1.0", 55, 2), snapshot("c-3.0", 2050, 4)];
+    let catalog = catalog(&after(rehearsed(), later));
+    assert!(catalog.ambiguity().is_none());
+    let production = catalog.windows().into_iter().find(|window| window.last == 55).unwrap();
+    let refusal = catalog.window_of(Moment::Time(production.until), &TimeZone::UTC).unwrap_err();
+    assert!(refusal.to_string().contains("two histories have that moment"), "{refusal}");
+}
+
+#[test]
+fn a_snapshot_with_damaged_data_is_still_evidence() {
+    let mut catalog = catalog(&rehearsed());
+    let lived_on = catalog.backups.iter().position(|backup| backup.manifest.revision == 60);
+    let Backup { name, manifest } = catalog.backups.remove(lived_on.unwrap());
+    catalog.unusable.push(Unusable { name, manifest: Some(manifest), why: String::new() });
+    assert_eq!(catalog.ambiguity().unwrap().candidates(), ["a-1.0", "b-2.0"]);
+}
+
+#[test]
+fn the_protected_snapshots_alone_give_the_same_candidates() {
+    for (case, old, expected) in common_rows() {
+        for mut store in [write(&[], &old), old] {
+            let protected = catalog(&store).protected().snapshots;
+            assert_eq!(protected.is_empty(), expected.len() == 1, "{case}");
+            store.retain(|manifest| protected.iter().any(|name| name.taken == manifest.taken));
+            assert!(store.is_empty() || candidates(&catalog(&store)) == expected, "{case}");
+        }
+    }
+}

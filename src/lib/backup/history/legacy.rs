@@ -1,0 +1,114 @@
+//! Releases up to 0.6.0 wrote no descent. This module reads their manifests as the links and the
+//! claims that a writer would have stored. The next snapshot writes the result down.
+
+use std::cmp::Reverse;
+
+use super::latest::{Cause, History};
+use super::placement::{Identity, grace};
+use super::series::{Mark, Series};
+use crate::descent::Claim;
+use crate::manifest::Manifest;
+
+/// Joins the series of different writers that have one cluster ID, and whose revisions never fall.
+/// A series may span a restore that it has not noticed, so it joins the history in which it ends.
+pub(super) fn join(mut groups: Vec<Vec<Series<'_>>>) -> Vec<Vec<Series<'_>>> {
+    groups.sort_by_key(|group| Reverse(group.iter().map(|series| series.last.time).max()));
+    let mut joined = Vec::<Vec<Series<'_>>>::new();
+    for group in groups {
+        match joined.iter_mut().find(|other| are_one_etcd(&group, other)) {
+            Some(other) => other.extend(group),
+            None => joined.push(group),
+        }
+    }
+    joined
+}
+
+fn are_one_etcd(one: &[Series<'_>], other: &[Series<'_>]) -> bool {
+    let start = |group: &[Series<'_>]| group.iter().map(|series| series.first.time).min();
+    let later = if start(one) > start(other) { one } else { other };
+    let fits = |left: &Series<'_>, right: &Series<'_>| {
+        left.id.cluster.cluster_id == right.id.cluster.cluster_id
+            && left.id.cluster.cluster_uid != right.id.cluster.cluster_uid
+    };
+    later.iter().all(is_legacy)
+        && one.iter().all(|left| other.iter().all(|right| fits(left, right)))
+        && !has_fall(one.iter().chain(other))
+}
+
+/// Whether a file has a lower revision than a file of an earlier second.
+fn has_fall<'s, 'a: 's>(all: impl Iterator<Item = &'s Series<'a>>) -> bool {
+    let mut marks = Vec::new();
+    for series in all {
+        let own = series.snapshots.iter().map(|snapshot| Mark::of(snapshot)).chain([series.last]);
+        marks.extend(own.map(|mark| (mark.time.as_millis() / 1000, mark.revision)));
+    }
+    marks.sort_unstable();
+    !marks.is_sorted_by_key(|(_, revision)| *revision)
+}
+
+/// Whether an earlier release has written the oldest snapshot of a series.
+pub(super) fn is_legacy(series: &Series<'_>) -> bool {
+    series.snapshots.first().is_some_and(|oldest| oldest.descent.is_none())
+}
+
+/// The claims that a history's older manifests stand for.
+pub(super) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
+    let mut claims = Vec::new();
+    for other in all.iter().filter(|other| other.id != own.id) {
+        // These names are not dated, so two histories that name each other settle nothing.
+        if let Some(snapshot) = superseding(own, other)
+            && superseding(other, own).is_none()
+        {
+            claims.extend(other.claims_on(Cause::Supersedes, |_| snapshot.reached()));
+        }
+        for later in own.series.iter().filter(|series| is_legacy(series)) {
+            if other.series.iter().any(|earlier| replaces(later, earlier, all))
+                && Identity::of(own).may_be(&Identity::of(other))
+            {
+                let until = later.first.time + grace(later.id.cluster.lineage, other);
+                claims.extend(other.claims_on(Cause::Restore, |_| until));
+            }
+        }
+    }
+    claims
+}
+
+/// The last older manifest of a history that supersedes another history.
+fn superseding<'a>(own: &History<'a>, other: &History<'_>) -> Option<&'a Manifest> {
+    let snapshots = own.series.iter().flat_map(|series| series.snapshots.iter().copied());
+    snapshots
+        .filter(|snapshot| snapshot.descent.is_none())
+        .filter(|snapshot| snapshot.supersedes.iter().any(|name| other.has_name(name)))
+        .max_by_key(|snapshot| snapshot.taken)
+}
+
+/// A higher lineage is a claim, and so is the mark of a restore by hand. Releases before 0.6.0 had no
+/// such mark, so a writer's next series also counts if its revision has not fallen.
+fn replaces(later: &Series<'_>, earlier: &Series<'_>, all: &[History<'_>]) -> bool {
+    let own = &later.id.cluster;
+    let other = &earlier.id.cluster;
+    let is_marked = later.snapshots.iter().any(|snapshot| snapshot.restored);
+    if own.cluster_uid != other.cluster_uid {
+        // Two writers of a restored etcd both have the mark, and their clocks may show a fall.
+        let is_other_etcd = own.cluster_id != other.cluster_id || earlier.newest.is_of_original();
+        let is_restored = own.lineage > other.lineage || is_marked && is_other_etcd;
+        return is_restored && precedes(earlier, later);
+    }
+    let is_between = |series: &Series<'_>| precedes(earlier, series) && precedes(series, later);
+    let goes_on = later.first.revision >= earlier.last.revision
+        && (own == other || !later.newest.is_of_original())
+        && !all.iter().flat_map(|history| &history.series).any(is_between);
+    precedes(earlier, later) && (is_marked || goes_on || own.lineage > 1 && own != other)
+}
+
+fn precedes(one: &Series<'_>, other: &Series<'_>) -> bool {
+    let own = &one.id.cluster;
+    let others = &other.id.cluster;
+    if own == others {
+        one.id.number < other.id.number
+    } else if own.cluster_uid == others.cluster_uid && own.lineage != others.lineage {
+        own.lineage < others.lineage
+    } else {
+        (one.first.time, one.last.time) < (other.first.time, other.last.time)
+    }
+}

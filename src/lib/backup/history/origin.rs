@@ -1,0 +1,137 @@
+//! Collects from etcd and from the store what `placement` needs to place a new snapshot.
+
+use etcd_operator_etcd::client::{CALL_TIMEOUT, MemberStatus};
+use etcd_operator_etcd::dial::Endpoint;
+use etcd_operator_etcd::error::ErrorKind;
+use etcd_operator_types::Timestamp;
+
+use super::catalog::Catalog;
+use super::newest::{NewestHistory, Wanted};
+use super::placement::{Identity, Number, Writer};
+use super::tag::{SeriesId, short_name};
+use crate::descent::{Descent, KUBE_SYSTEM, uid_of};
+use crate::error::Error;
+use crate::request::Request;
+use crate::store::Store;
+use crate::take::check_source;
+
+/// A member that may be backed up, and the place of its snapshot among the store's histories.
+pub(crate) struct Origin {
+    pub(crate) status: MemberStatus,
+    pub(crate) history: u32,
+    pub(crate) descent: Descent,
+    /// The superseded histories, as release 0.6.0 reads them.
+    pub(crate) supersedes: Vec<String>,
+    /// If the snapshot is the first of its history, the series that the store had before.
+    earlier_series: Option<Vec<SeriesId>>,
+}
+
+/// The recordings in a store that were found to be of another etcd with the same cluster ID.
+#[derive(Debug, Default)]
+pub struct OtherRecordings(pub(super) Vec<SeriesId>);
+
+impl Origin {
+    /// Checks the member, and places its snapshot.
+    pub(crate) async fn find(
+        etcd: &dyn Endpoint,
+        store: &Store,
+        request: &Request,
+        other_recordings: &OtherRecordings,
+        now: Timestamp,
+    ) -> Result<Self, Error> {
+        let cluster_id = check_source(etcd, request).await?.0.cluster_id;
+        let mut wanted = request.history.map_or(Wanted::NewestFrom(0), Wanted::Only);
+        loop {
+            let mut stored = NewestHistory::find(store, request, cluster_id, wanted).await?;
+            stored.add_ends(store).await?;
+            // This is read after the listing, so etcd can be behind the store only if it has gone back.
+            let (status, member) = check_source(etcd, request).await?;
+            let writer = Writer {
+                contradicted: &other_recordings.0,
+                ..Writer::of(etcd, &status, request).await?
+            };
+            let histories = stored.catalog.histories();
+            let own = histories.iter().find(|history| history.has(&stored.id));
+            let has_left = writer.revision < stored.revision
+                || writer.contradicted.contains(&stored.id)
+                || own.is_some_and(|history| !writer.can_continue(history));
+            let is_begun = own.is_none() && stored.revision > 0;
+            let fixed = Number::Fixed { number: stored.id.number, after: stored.began_after() };
+            let number = match wanted {
+                Wanted::Only(recorded) if has_left => {
+                    wanted = Wanted::NewestFrom(recorded);
+                    continue;
+                }
+                Wanted::Only(_) => fixed,
+                // A recorder has begun this series, and has not stored its snapshot yet.
+                Wanted::NewestFrom(_) if is_begun && !has_left => fixed,
+                Wanted::NewestFrom(_) if is_begun => {
+                    Number::Fixed { number: stored.unused_number(), after: None }
+                }
+                Wanted::NewestFrom(_) => Number::Free { unused: stored.unused_number() },
+            };
+            let (history, descent) = writer.place(&histories, number, now);
+            let id = SeriesId { cluster: writer.cluster, number: history };
+            let is_first =
+                descent.continues.is_empty() && !histories.iter().any(|other| other.has(&id));
+            let all = histories.iter().flat_map(|other| &other.series);
+            let earlier_series = is_first.then(|| all.map(|series| series.id.clone()).collect());
+            let superseded = descent.replaces.iter().filter(|claim| claim.superseded);
+            let names = superseded.map(|claim| short_name(&claim.history).to_owned());
+            let supersedes = names.filter(|name| *name != id.name()).collect();
+            let recorded = matches!(wanted, Wanted::Only(_));
+            let descent = Descent { member, recorded, ..descent };
+            return Ok(Self { status, history, descent, supersedes, earlier_series });
+        }
+    }
+
+    /// Links the first snapshot of a history with those that other writers have stored while it was
+    /// being taken. They have begun the same history, and so have chosen the same number.
+    pub(crate) async fn link_simultaneous(&mut self, store: &Store) -> Result<(), Error> {
+        let Some(earlier) = &self.earlier_series else { return Ok(()) };
+        for series in Catalog::of_snapshots(store).await?.series() {
+            let has_same_kubernetes =
+                series.descents().all(|other| other.kubernetes_uid == self.descent.kubernetes_uid);
+            if !earlier.contains(&series.id)
+                && series.id.cluster.cluster_id == self.status.cluster_id.to_string()
+                && series.id.number == self.history
+                && has_same_kubernetes
+            {
+                self.descent.continues.push(series.long_name);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl<'a> Writer<'a> {
+    pub(super) async fn of(
+        etcd: &dyn Endpoint,
+        status: &MemberStatus,
+        request: &'a Request,
+    ) -> Result<Self, Error> {
+        let namespace = match etcd.get(KUBE_SYSTEM, CALL_TIMEOUT).await {
+            Ok((_, stored)) => stored,
+            Err(error) if error.kind() == ErrorKind::Denied => None,
+            Err(error) => return Err(error.into()),
+        };
+        let identity = Identity {
+            kubernetes: namespace.and_then(|stored| uid_of(&stored)),
+            etcd_cluster: (!request.cluster.is_empty()).then(|| request.cluster_uid.clone()),
+        };
+        Ok(Self {
+            cluster: request.cluster_lineage(status.cluster_id),
+            identity,
+            revision: status.revision,
+            is_restored: is_restored(status),
+            supersedes: &request.supersedes,
+            contradicted: &[],
+        })
+    }
+}
+
+/// Each revision takes an entry of the log, which a restore starts afresh. So an etcd that started
+/// empty has more entries than revisions. The converse does not hold, because not every entry writes.
+pub(crate) fn is_restored(status: &MemberStatus) -> bool {
+    status.revision.unsigned_abs() > status.raft_index
+}
