@@ -5,7 +5,7 @@
 //! | A foreign cluster writes | Begins |
 //! | The first snapshot after a restore by hand that etcd's status does not show | Begins |
 //! | The first snapshot with a cluster ID that a foreign cluster has used there | Begins |
-//! | Otherwise, the first snapshot after a restore by the operator | Ends, unless another installation of Kubernetes has written, of which a restore says nothing |
+//! | Otherwise, the first snapshot after a restore by the operator | Ends |
 //! | A snapshot that supersedes the other candidates | Ends |
 //! | A file is lost, which may be the one that has ended a doubt | Returns |
 
@@ -21,8 +21,6 @@ use crate::sequence::{Place, Restore};
 pub struct Doubt {
     is_open: bool,
     was_ever_open: bool,
-    /// Whether another installation has backups here that the user has not superseded.
-    has_other_installation: bool,
     /// The history and the cluster ID of the last snapshot of the user's cluster.
     last_saved: Option<(usize, u64)>,
     foreign_cluster_ids: BTreeSet<u64>,
@@ -38,17 +36,12 @@ impl Doubt {
         self.begin();
     }
 
-    pub fn note_other_installation(&mut self) {
-        self.has_other_installation = true;
-    }
-
     pub fn note_lost_file(&mut self) {
         self.is_open = self.was_ever_open;
     }
 
     pub fn settle(&mut self) {
         self.is_open = false;
-        self.has_other_installation = false;
     }
 
     fn begin(&mut self) {
@@ -86,7 +79,7 @@ impl World<'_> {
         if is_hidden || has_foreign_id {
             doubt.begin();
         } else if !is_by_hand {
-            doubt.is_open = doubt.has_other_installation;
+            doubt.settle();
         }
     }
 }
