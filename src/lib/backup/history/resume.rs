@@ -127,7 +127,10 @@ impl Recorder<'_> {
         }
         recorded.switch_to(position.history());
 
-        if found.divergence.is_none() && self.has_left(etcd, &found).await? {
+        let writer = Writer::of(etcd, &etcd.status(CALL_TIMEOUT).await?, self.request).await?;
+        if found.divergence.is_none()
+            && found.has_left(&Writer { revision: found.current, ..writer })
+        {
             self.begin_history(recorded, position, Notice::Replaced)?;
             return watch_from_now(etcd, found.current, highest.max(position.history())).await;
         }
@@ -196,25 +199,6 @@ impl Recorder<'_> {
         Ok(found)
     }
 
-    /// Whether the manifests show that etcd is not the one whose history the recorder would add to.
-    async fn has_left(&self, etcd: &dyn Source, found: &Comparison) -> Result<bool, Error> {
-        let status = etcd.status(CALL_TIMEOUT).await?;
-        let writer = Writer::of(etcd, &status, self.request).await?;
-        let writer = Writer { revision: found.current, ..writer };
-        let id = &found.stored.id;
-        let histories = found.stored.catalog.histories();
-        let continued = writer.continued(&histories);
-        let Some(own) = histories.iter().find(|history| history.has(id)) else {
-            // A writer that is new here must not share its number with another etcd's history.
-            let mut others = histories.iter().filter(|history| writer.has_id_of(history));
-            let is_taken = others.any(|history| history.id.number == id.number);
-            return Ok(is_taken && continued.is_none() && found.stored.revision == 0);
-        };
-        // Another writer may have noticed a restore while this one was away.
-        let is_replaced = !own.is_candidate && !continued.is_some_and(|history| history.has(id));
-        Ok(!writer.can_continue(own) || is_replaced && found.continuation.is_none())
-    }
-
     async fn position_after(&self, segment: &Segment) -> Result<Position, Error> {
         let stored = self.store.get(&segment.name()).await?;
         let mut position = Position::at_end_of(segment);
@@ -251,6 +235,24 @@ impl Recorder<'_> {
         *position = Position::start_of(tag(&recorded.family, next));
         self.tell(why);
         Ok(())
+    }
+}
+
+impl Comparison {
+    /// Whether the manifests show that etcd is not the one whose history the recorder would add to.
+    fn has_left(&self, writer: &Writer<'_>) -> bool {
+        let id = &self.stored.id;
+        let histories = self.stored.catalog.histories();
+        let continued = writer.continued(&histories);
+        let Some(own) = histories.iter().find(|history| history.has(id)) else {
+            // A writer that is new here must not share its number with another etcd's history.
+            let mut others = histories.iter().filter(|history| writer.has_id_of(history));
+            let is_taken = others.any(|history| history.id.number == id.number);
+            return is_taken && continued.is_none() && self.stored.revision == 0;
+        };
+        // Another writer may have noticed a restore while this one was away.
+        let is_replaced = !own.is_candidate && !continued.is_some_and(|history| history.has(id));
+        !writer.can_continue(own) || is_replaced && self.continuation.is_none()
     }
 }
 
