@@ -176,6 +176,8 @@ fn choices() -> Vec<Named> {
                     Rival(Practice),
                     Supersede,
                     Restore(Ours),
+                    Writes,
+                    Writes,
                     NightlyBackup,
                 ],
                 ..one()

@@ -14,6 +14,8 @@
 //!
 //! - To a command that gets only a backup, the newest history is the newest of which a manifest or
 //!   a segment is left.
+//! - A copy of the cluster looks like its successor until the cluster has stored more. If the copy
+//!   has a later lineage, the segments of the next 15 s do not show that either.
 //! - Segments continue only their recorder's snapshots, and not those of a second writer.
 //! - A revision that several histories have means the newest of them, even if that one is damaged.
 //!   `list` must then say that the older window is to be had by its times.

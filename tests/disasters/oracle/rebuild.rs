@@ -12,6 +12,7 @@ use crate::bbolt::Database;
 use crate::journal::Violation;
 use crate::sandbox::text;
 use crate::world::backup::Backup;
+use crate::world::workload::ETCD_CLUSTER;
 
 impl Oracle<'_> {
     pub(super) fn examine_rebuilds(&self) {
@@ -41,7 +42,13 @@ impl Oracle<'_> {
             self.journal.require(answer.is_success(), Violation::NoWorkingStep, "it has consent");
         }
         let Some(revision) = answer.json()["revision"].as_i64() else { return };
-        let written = Database::read(&machine.join("var/lib/etcd-boot/member/snap/db")).keyspace();
+        let mut written =
+            Database::read(&machine.join("var/lib/etcd-boot/member/snap/db")).keyspace();
+        // `rebuild` may write the EtcdCluster again for its lineage, which adds a version.
+        if let Some(object) = written.keys.get_mut(ETCD_CLUSTER[0].as_bytes()) {
+            object.modified = object.created;
+            object.version = 1;
+        }
         let mut states = self.truth.with_keys_of(&written);
         states.retain(|state| self.truth.revision(*state) == revision);
         match states.last() {

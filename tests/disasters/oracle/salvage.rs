@@ -42,9 +42,12 @@ impl Oracle<'_> {
         } else if answer.code == Some(PARTIAL) {
             self.journal.count("partial salvage");
             self.require_partial_result(&Database::read(&out).keyspace(), held, backups);
-            // To a member's files, a rival with a higher revision looks like a successor.
-            let raises_doubt =
-                |backup: &Backup| self.may_lag_behind(node, backup) || backup.has_rival();
+            // To a member's files, a foreign cluster with a higher revision looks like a successor.
+            let raises_doubt = |backup: &Backup| {
+                self.may_lag_behind(node, backup)
+                    || backup.has_rival()
+                    || backup.foreign_revision > self.truth.revision(node.data.reached)
+            };
             if !backup.is_some_and(raises_doubt) {
                 self.forbid_refusal(self.salvageable(node, backups), Violation::NeedlessRefusal);
             }

@@ -29,6 +29,8 @@ pub struct Backup {
     pub foreign_snapshots: BTreeSet<String>,
     /// When the recorder has recorded a foreign cluster.
     pub foreign_times: Vec<Range<Timestamp>>,
+    /// The highest revision of such a recording.
+    pub foreign_revision: i64,
     pub doubt: Doubt,
     /// The histories that the user has named in `supersedes`. The setting stays.
     pub supersedes: Vec<String>,

@@ -2,22 +2,28 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use etcd_operator_test_etcd::Timeouts;
+use jiff::Timestamp;
 
-use super::World;
 use super::author::{Author, new_uid};
 use super::client::Client;
 use super::restore::{bump_flags, bump_of};
 use super::snapshots::Stored;
 use super::user::leave_gap;
 use super::workload::Workload;
+use super::{World, client};
 use crate::journal::Violation;
 use crate::poll::wait_for;
 use crate::sequence::{Place, Rival, Writer};
+use crate::wait::until;
 
 /// A cluster that is installed again may pass the lost one's revision, unless that is above this.
 const REACHABLE_REVISION: i64 = 200;
+
+/// For so long after a later lineage has begun, a segment may be the last one before a real restore.
+const LATE_SEGMENTS: Duration = Duration::from_secs(15);
 
 /// A copy of the cluster, which runs on the spare node.
 pub struct RivalCluster {
@@ -79,8 +85,14 @@ impl World<'_> {
         self.save_foreign_snapshot(&rival.author.clone().in_copy(&self.spare, &etcd.client));
         drop(etcd);
         fs::rename(self.spare.data_dir(), &rival.disk).unwrap();
+        let ended = leave_gap();
+        self.foreign_runs.push(began..ended);
+        let has_later_lineage =
+            rival.author.writer == Writer::Managed && rival.author.lineage > self.lineage;
+        if has_later_lineage && place == Place::Continuous {
+            until("the end of the tolerance", || Timestamp::now() > ended + LATE_SEGMENTS);
+        }
         self.rival = Some(rival);
-        self.foreign_runs.push(began..leave_gap());
 
         self.write_and_save();
         self.back_up(place);
@@ -154,6 +166,8 @@ impl World<'_> {
         let has_new = || (self.continuous.manifests() != before).then_some(());
         wait_for("a snapshot of the blank cluster", || recorder.log(), has_new);
         self.continuous.doubt.note_foreign_write(author.cluster_id);
+        let revision = client(&self.members).header().revision();
+        self.continuous.foreign_revision = self.continuous.foreign_revision.max(revision);
     }
 
     fn save_foreign_snapshot(&mut self, author: &Author) -> Stored {

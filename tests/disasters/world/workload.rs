@@ -11,10 +11,11 @@ use crate::random::Random;
 pub const VALUE_PREFIX: &str = "value-";
 /// The key of the nested put under NOSPACE.
 pub const AMBIGUOUS_KEY: &[u8] = b"/nested";
-/// `rebuild` reads this object to learn what kind of cluster it has.
-const ETCD_CLUSTER: [&str; 2] = [
+/// `rebuild` reads this object to learn what kind of cluster it has. It may write the object again,
+/// which changes no byte of this form.
+pub const ETCD_CLUSTER: [&str; 2] = [
     "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd",
-    r#"{"metadata": {"namespace": "kube-system", "name": "kube-etcd"}, "spec": {"selfHosted": {}}}"#,
+    r#"{"metadata":{"name":"kube-etcd","namespace":"kube-system"},"spec":{"selfHosted":{}}}"#,
 ];
 const KUBE_SYSTEM_KEY: &str = "/registry/namespaces/kube-system";
 /// No lease expires during a test.
