@@ -115,10 +115,7 @@ fn a_job_stays_in_its_history_when_the_mark_of_the_restore_wears_off() {
     scene.restore_by_hand(&[]);
     assert!(save(dir, scene.member(), &["-o", "json"]).contains(r#""restored":true"#));
 
-    // Each of these takes an entry of the log, and no revision.
-    for _ in 0..10 {
-        scene.member().etcdctl(&["del", "missing"]);
-    }
+    scene.hide_restore();
     let new = scene.put("new", 40, "value");
     let saved = save(dir, scene.member(), &["-o", "json"]);
     assert!(!saved.contains(r#""restored""#) && !saved.contains(QUESTION), "{saved}");

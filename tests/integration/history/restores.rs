@@ -110,6 +110,13 @@ impl Scene {
         self.cluster.start_all();
     }
 
+    /// Wears off the mark of a restore: each deletion takes an entry of the log, and no revision.
+    pub fn hide_restore(&self) {
+        for _ in 0..10 {
+            self.member().etcdctl(&["del", "missing"]);
+        }
+    }
+
     /// Returns what `snapshot get` has printed.
     #[track_caller]
     fn gets(&self, flags: &[&str], expected: &State) -> String {
@@ -229,6 +236,7 @@ fn a_recording_without_any_change_is_continued_only_by_its_own_history() {
 #[ignore = "needs etcd; long"]
 fn readers_notice_the_other_values_that_an_encrypted_recorder_cannot_compare() {
     let (mut scene, old) = Scene::restored(Storage::Encrypted);
+    scene.hide_restore();
     scene.put("old", 20, "another value");
     let between = scene.put("new", 5, "value");
     let new = scene.put("later", 5, "value");
