@@ -188,6 +188,13 @@ fn choices() -> Vec<Named> {
             Sequence { events: vec![Rival(Rehearsal), Supersede, RivalReturns], ..managed() },
         ),
         (
+            "the-cluster-has-the-time-and-the-revision-of-a-superseded-clone",
+            Sequence {
+                events: vec![Rival(crate::sequence::Rival::Clone), Supersede, Writes, Writes],
+                ..one()
+            },
+        ),
+        (
             "retention-removes-the-snapshot-that-has-superseded",
             Sequence {
                 events: vec![InstalledAgain, Supersede, NightlyBackup, NightlyBackup],
@@ -218,6 +225,14 @@ fn ordinary_lives() -> Vec<Named> {
         (
             "a-command-saves-beside-the-operator",
             Sequence { events: vec![SecondWriter(Continuous, Right)], ..managed() },
+        ),
+        (
+            "a-second-writer-has-saved-in-an-abandoned-recording",
+            Sequence {
+                seed: 56,
+                events: vec![SecondWriter(Continuous, Right), Restore(ByHand)],
+                ..managed()
+            },
         ),
         (
             "an-external-backup-is-created-again",

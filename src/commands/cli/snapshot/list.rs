@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 
 use clap::Args;
-use etcd_operator_backup::history::{Catalog, Damage, Moment, Window, local_zone};
+use etcd_operator_backup::history::{Catalog, Damage, End, Moment, Window, local_zone};
 use etcd_operator_backup::{Address, Error, FailureReason, Location, Name, Store};
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::location::{AddressParser, BucketCaFlag};
@@ -91,9 +91,10 @@ impl List {
 /// Prints the intact windows. `stored` has the windows as they would be without any damage. In
 /// an ambiguous store, a moment alone may not select a window.
 fn print_windows(intact: &Catalog, stored: &[Window], is_ambiguous: bool) {
-    for end in intact.ends().iter().rev() {
+    let ends = intact.ends();
+    for end in ends.iter().rev().filter(|end| !is_inside_recording(end, &ends)) {
         let window = end.window.describe(&local_zone());
-        if end.is_candidate || is_ambiguous {
+        if end.is_candidate || is_ambiguous || end.is_abandoned && shares_time(end, &ends) {
             let kind = if end.is_abandoned { ", of an abandoned history" } else { "" };
             errln!("restorable: {window}{kind}, with --history {}", end.history_name());
             continue;
@@ -114,6 +115,26 @@ fn print_windows(intact: &Catalog, stored: &[Window], is_ambiguous: bool) {
             );
         }
     }
+}
+
+/// Whether a window is a single snapshot of a revision that another writer has recorded. Its time
+/// would select a moment of that recording, so it is no window of its own.
+fn is_inside_recording(snapshot: &End, all: &[End]) -> bool {
+    let has_revision = |other: &End| {
+        let Window { tag, first, last, .. } = &other.window;
+        *tag != snapshot.window.tag
+            && other.history_name() == snapshot.history_name()
+            && first < last
+            && (*first..=*last).contains(&snapshot.revision)
+    };
+    snapshot.window.first == snapshot.window.last && all.iter().any(has_revision)
+}
+
+/// Whether another history has some of a window's times, as when a copy of the cluster has run.
+fn shares_time(end: &End, all: &[End]) -> bool {
+    let mut others = all.iter().filter(|other| other.history_name() != end.history_name());
+    others
+        .any(|other| other.window.from <= end.window.until && end.window.from <= other.window.until)
 }
 
 /// The revisions of a window that a later history has used again. For these, `--to` selects the
