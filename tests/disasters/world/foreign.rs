@@ -147,8 +147,7 @@ impl World<'_> {
     fn fill_blank_cluster(&mut self, blank: Blank) -> u64 {
         let client = self.running_members().next().unwrap().connect();
         if blank == Blank::Installed {
-            Workload::create_etcd_cluster(&client);
-            Workload::create_kube_system(&client, &new_uid());
+            Workload::install_again(&client, &new_uid());
             let lost = self.truth.revision(self.truth.newest());
             let overtakes = lost <= REACHABLE_REVISION && !self.random.one_in(3);
             let mut workload = Workload::foreign(self.random.split());

@@ -57,6 +57,14 @@ impl Workload {
         client.call(async |mut etcd| etcd.put(KUBE_SYSTEM_KEY, object.clone(), None).await);
     }
 
+    /// Both objects get a new UID, so that the new cluster shares no write with the lost one.
+    pub fn install_again(client: &Client, uid: &str) {
+        Self::create_kube_system(client, uid);
+        let [key, object] = ETCD_CLUSTER;
+        let object = object.replace(r#""name":"#, &format!(r#""uid":"{uid}","name":"#));
+        client.call(async |mut etcd| etcd.put(key, &*object, None).await);
+    }
+
     /// Adds an entry of this size to the log, and changes no key.
     pub fn pad_log(client: &Client, bytes: usize) {
         let never = Compare::version("none", CompareOp::Greater, 0);
