@@ -84,7 +84,8 @@ pub async fn take_apart_from(
     let committed = async {
         let sent = upload(etcd, store.writer(&name), cipher, space, deadline, progress).await?;
         let verified = deadline.limit(read_back(store, &name, cipher, progress, &sent)).await?;
-        deadline.limit(origin.link_simultaneous(store)).await?;
+        // Without the link, readers ask. That is better than the loss of a verified snapshot.
+        let _ = deadline.limit(origin.link_simultaneous(store)).await;
         let manifest = manifest(request, &name, origin, verified);
         store.commit(&name, &manifest).await.map(|()| manifest)
     };

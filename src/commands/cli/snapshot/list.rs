@@ -132,9 +132,10 @@ fn is_inside_recording(snapshot: &End, all: &[End]) -> bool {
 
 /// Whether another history has some of a window's times, as when a copy of the cluster has run.
 fn shares_time(end: &End, all: &[End]) -> bool {
-    let mut others = all.iter().filter(|other| other.history_name() != end.history_name());
-    others
-        .any(|other| other.window.from <= end.window.until && end.window.from <= other.window.until)
+    let overlaps = |other: &&End| {
+        other.window.from <= end.window.until && end.window.from <= other.window.until
+    };
+    all.iter().filter(overlaps).any(|other| other.history_name() != end.history_name())
 }
 
 /// The revisions of a window that a later history has used again. For these, `--to` selects the

@@ -82,6 +82,13 @@ impl Catalog {
                 self.protect_end(series, &mut protected);
             }
         }
+        // The candidate that has replaced a history may be a rehearsal. Only the administrator's own
+        // claim is certain while the doubt lasts.
+        let is_in_doubt = |history: &History<'_>| !history.is_candidate && !history.is_superseded;
+        for history in self.histories().into_iter().filter(is_in_doubt) {
+            let series = Vec::from_iter(history.series.into_iter().map(|series| series.id));
+            self.protect_end(&series, &mut protected);
+        }
         // For release 0.6.0 and its manifests, the start of a history is the evidence of the doubt.
         for Candidate { series, .. } in candidates.iter().skip(1) {
             self.protect_start(series, &mut protected);

@@ -84,7 +84,9 @@ impl Catalog {
         let mut ranks = BTreeMap::new();
         for (position, history) in histories.iter().enumerate() {
             let ids = || history.series.iter().map(|series| &series.id);
-            let has_rising_revisions = ids().any(|id| recorded.contains(&id.cluster));
+            // Series are joined only if their revisions rise.
+            let is_joined = history.series.len() > 1;
+            let has_rising_revisions = is_joined || ids().any(|id| recorded.contains(&id.cluster));
             ranks.extend(ids().map(|id| (id.clone(), Rank { position, has_rising_revisions })));
         }
         ranks

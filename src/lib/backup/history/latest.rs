@@ -55,11 +55,13 @@ fn histories(all: Vec<Series<'_>>) -> Vec<History<'_>> {
     for ((history, name), claims) in histories.iter_mut().zip(names).zip(claims) {
         history.name = name;
         history.claims = claims;
+        // A writer lists only the newest snapshots, so its claim may name only some of the series.
+        let on_history =
+            Vec::from_iter(all_claims.iter().filter(|claim| history.is_subject_of(claim)));
         let is_covered =
-            |series: &Series<'_>| all_claims.iter().any(|claim| series.is_covered_by(claim));
+            |series: &Series<'_>| on_history.iter().any(|claim| series.is_covered_by(claim));
         history.is_candidate = !history.series.iter().all(is_covered);
-        history.is_superseded =
-            all_claims.iter().any(|claim| claim.superseded && history.is_subject_of(claim));
+        history.is_superseded = on_history.iter().any(|claim| claim.superseded);
     }
     let candidates = histories.iter().filter(|history| history.is_candidate).count();
     for history in &mut histories {

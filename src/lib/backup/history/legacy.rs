@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use super::latest::{Cause, History};
 use super::placement::{Identity, grace};
 use super::series::{Mark, Series};
+use super::timeline::LONGEST_PAUSE;
 use crate::descent::Claim;
 use crate::manifest::Manifest;
 
@@ -35,15 +36,23 @@ fn are_one_etcd(one: &[Series<'_>], other: &[Series<'_>]) -> bool {
         && !has_fall(one.iter().chain(other))
 }
 
-/// Whether a file has a lower revision than a file of an earlier second.
+/// Whether a file has a lower revision than a file from well before it. A snapshot's time is read
+/// before its revision, so two writers that start together may seem to show a fall.
 fn has_fall<'s, 'a: 's>(all: impl Iterator<Item = &'s Series<'a>>) -> bool {
     let mut marks = Vec::new();
     for series in all {
-        let own = series.snapshots.iter().map(|snapshot| Mark::of(snapshot)).chain([series.last]);
-        marks.extend(own.map(|mark| (mark.time.as_millis() / 1000, mark.revision)));
+        marks.extend(series.snapshots.iter().map(|snapshot| Mark::of(snapshot)));
+        marks.push(series.last);
     }
-    marks.sort_unstable();
-    !marks.is_sorted_by_key(|(_, revision)| *revision)
+    marks.sort_unstable_by_key(|mark| mark.time);
+    let mut highest = 0;
+    let mut older = marks.iter().peekable();
+    marks.iter().any(|mark| {
+        while let Some(earlier) = older.next_if(|other| other.time + LONGEST_PAUSE < mark.time) {
+            highest = highest.max(earlier.revision);
+        }
+        mark.revision < highest
+    })
 }
 
 /// Whether an earlier release has written the oldest snapshot of a series.
@@ -62,9 +71,14 @@ pub(super) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
             claims.extend(other.claims_on(Cause::Supersedes, |_| snapshot.reached()));
         }
         for later in own.series.iter().filter(|series| is_legacy(series)) {
-            if other.series.iter().any(|earlier| replaces(later, earlier, all))
-                && Identity::of(own).may_be(&Identity::of(other))
-            {
+            // A history that was adopted again goes by its new UID.
+            let is_same_cluster = |earlier: &Series<'_>| {
+                later.id.cluster.cluster_uid == earlier.id.cluster.cluster_uid
+                    || Identity::of(own).may_be(&Identity::of(other))
+            };
+            let is_replaced =
+                |earlier: &Series<'_>| replaces(later, earlier, all) && is_same_cluster(earlier);
+            if other.series.iter().any(is_replaced) {
                 let until = later.first.time + grace(later.id.cluster.lineage, other);
                 claims.extend(other.claims_on(Cause::Restore, |_| until));
             }
@@ -94,7 +108,11 @@ fn replaces(later: &Series<'_>, earlier: &Series<'_>, all: &[History<'_>]) -> bo
         let is_restored = own.lineage > other.lineage || is_marked && is_other_etcd;
         return is_restored && precedes(earlier, later);
     }
-    let is_between = |series: &Series<'_>| precedes(earlier, series) && precedes(series, later);
+    let is_between = |series: &Series<'_>| {
+        series.id.cluster.cluster_uid == own.cluster_uid
+            && precedes(earlier, series)
+            && precedes(series, later)
+    };
     let goes_on = later.first.revision >= earlier.last.revision
         && (own == other || !later.newest.is_of_original())
         && !all.iter().flat_map(|history| &history.series).any(is_between);

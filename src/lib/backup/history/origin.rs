@@ -124,6 +124,7 @@ impl<'a> Writer<'a> {
             identity,
             revision: status.revision,
             is_restored: is_restored(status),
+            lead: status.revision.saturating_sub_unsigned(status.raft_index),
             supersedes: &request.supersedes,
             contradicted: &[],
         })

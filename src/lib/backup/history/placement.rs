@@ -23,6 +23,8 @@ pub(super) struct Writer<'a> {
     pub(super) revision: i64,
     /// Whether etcd's status shows that it has started from restored data.
     pub(super) is_restored: bool,
+    /// By how much the revision exceeds the Raft index. Only a restore raises that.
+    pub(super) lead: i64,
     /// The names of the histories that the administrator gives up.
     pub(super) supersedes: &'a [String],
     /// The series whose recording is known to be of another etcd.
@@ -102,16 +104,17 @@ impl Writer<'_> {
         let mut claims = own.map(|history| history.claims.clone()).unwrap_or_default();
         let mut rivals = Vec::new();
         for other in all.iter().filter(|other| own.is_none_or(|own| own.id != other.id)) {
-            let (cause, until) = if self.names(other, all) {
-                (Cause::Supersedes, now)
+            let cause = if self.names(other, all) {
+                Cause::Supersedes
             } else if own.is_none() && self.replaces(other, all, after) {
-                (Cause::Restore, now + grace(self.cluster.lineage, other))
+                Cause::Restore
             } else {
                 rivals.extend(other.is_candidate.then_some(other));
                 continue;
             };
-            // The other writer's clock may be ahead.
-            claims.extend(other.claims_on(cause, |series| until.max(series.last.time)));
+            claims.extend(
+                other.claims_on(cause, |series| self.claim_time(cause, other, series, now)),
+            );
             claims.extend(other.claims.iter().cloned());
         }
         claims.retain(|claim| own.is_none_or(|own| !own.is_subject_of(claim)));
@@ -125,6 +128,24 @@ impl Writer<'_> {
             ..Descent::default()
         };
         (number, descent)
+    }
+
+    /// Up to when a claim covers a series. The other writer's clock may be ahead or behind.
+    fn claim_time(
+        &self,
+        cause: Cause,
+        replaced: &History<'_>,
+        series: &Series<'_>,
+        now: Timestamp,
+    ) -> Timestamp {
+        let grace = grace(self.cluster.lineage, replaced);
+        let by_own_clock = match cause {
+            Cause::Supersedes => now,
+            // With a fast clock, a copy would hide what its original goes on to record.
+            Cause::Restore if grace.is_zero() => now.min(series.last.time + LONGEST_PAUSE),
+            Cause::Restore => now + grace,
+        };
+        by_own_clock.max(series.last.time)
     }
 
     /// The history that etcd continues. That is the last one with its cluster ID, if any.
@@ -180,7 +201,15 @@ impl Writer<'_> {
         let identity = Identity::of(other);
         if !self.identity.may_be(&identity) {
             // A blank cluster must never replace the lost one, but the lost one's restore ends the doubt.
-            return is_newcomer(other) && self.was_here_first(all) && self.is_restore(all);
+            return is_newcomer(other)
+                && self.was_here_first(all)
+                && !self.has_run_beside(other, all)
+                && self.is_restore(all);
+        }
+        // A restore keeps kube-system, so this is another etcd, such as one for Events.
+        let is_unmanaged = self.identity.etcd_cluster.is_none();
+        if is_unmanaged && self.identity.kubernetes.is_none() && identity.kubernetes.is_some() {
+            return false;
         }
         // A recorder also begins a series if it cannot compare an etcd that has not changed.
         let is_unchanged = self.number_in(other).is_some() && after == Some(other.last.revision);
@@ -201,11 +230,19 @@ impl Writer<'_> {
         let mut own = all.iter().rev().filter(|history| self.has_id_of(history));
         let Some(last) = own.next().filter(|last| last.is_candidate) else { return false };
         let snapshots = last.series.iter().flat_map(|series| &series.snapshots);
-        let marked = snapshots.filter(|snapshot| snapshot.restored).map(|it| it.revision).max();
-        marked.is_some_and(|revision| revision <= self.revision)
+        let marked = snapshots.filter(|snapshot| snapshot.restored);
+        let marked = marked.map(|snapshot| snapshot.revision).max();
+        // The lead of a copy never grows, and a bump exceeds it.
+        marked.is_some_and(|revision| revision <= self.revision && self.lead <= revision)
             && !last.newest.restored
             && !last.series.iter().flat_map(Series::descents).any(|descent| descent.recorded)
             && own.any(|it| !it.newest.restored && it.last.revision <= last.last.revision)
+    }
+
+    /// A blank cluster begins after the loss. A cluster that ran at the same time is a neighbour.
+    fn has_run_beside(&self, other: &History<'_>, all: &[History<'_>]) -> bool {
+        let mut own = all.iter().filter(|history| self.identity.may_be(&Identity::of(history)));
+        own.any(|history| history.last.time > other.first.time)
     }
 
     fn was_here_first(&self, all: &[History<'_>]) -> bool {
@@ -214,7 +251,7 @@ impl Writer<'_> {
     }
 }
 
-fn is_newcomer(history: &History<'_>) -> bool {
+pub(super) fn is_newcomer(history: &History<'_>) -> bool {
     history.newest.descent.as_ref().is_some_and(|descent| descent.newcomer)
 }
 

@@ -75,11 +75,9 @@ impl<'a> Series<'a> {
         self.descents().any(|descent| descent.continues.contains(&other.long_name))
     }
 
-    /// Whether nothing was added to it after a claim. Its last segment may come a little late, so
+    /// Whether nothing was added to it after a claim on its history. Its last segment may come a little late, so
     /// only a segment's time counts. A snapshot's revision counts too, whatever the clocks show.
     pub(super) fn is_covered_by(&self, claim: &Claim) -> bool {
-        claim.history == self.long_name
-            && self.newest.revision <= claim.revision
-            && self.last.time <= claim.time
+        self.newest.revision <= claim.revision && self.last.time <= claim.time
     }
 }

@@ -11,6 +11,9 @@ use crate::manifest::Name;
 use crate::manifest::tests::manifest;
 use crate::store::Backup;
 
+/// What a restore with a bump adds to the revision in these tests.
+const BUMP: i64 = 1000;
+
 /// A snapshot that release 0.6.0 has stored as `ID-LINEAGE.NUMBER`, with a time in minutes.
 fn snapshot(history: &str, revision: i64, minute: i64) -> Manifest {
     let [cluster_id, lineage, number] = Vec::from_iter(history.split(['-', '.']))[..] else {
@@ -74,6 +77,7 @@ fn write(store: &[Manifest], snapshots: &[Manifest]) -> Vec<Manifest> {
             identity,
             revision: snapshot.revision,
             is_restored: snapshot.restored,
+            lead: snapshot.revision / BUMP * BUMP,
             supersedes: &snapshot.supersedes,
             contradicted: &[],
         };
@@ -171,6 +175,28 @@ fn the_manifests_of_earlier_releases_give_the_candidates() {
             vec![first(), snapshot("a-1.1", 1, 2), snapshot("a-1.2", 60, 3)],
             &[50, 60],
         ),
+        (
+            "a job has saved between two numbers",
+            vec![first(), snapshot("a-1.0", 50, 2).manual(), snapshot("a-1.1", 50, 3)],
+            &[50],
+        ),
+        (
+            "a restore, a release and another adoption",
+            vec![
+                first(),
+                snapshot("b-2.0", 1050, 2).marked(),
+                Manifest { cluster_uid: "new".into(), ..snapshot("b-1.0", 1060, 3).marked() },
+            ],
+            &[1060],
+        ),
+        (
+            "two writers start within seconds",
+            vec![
+                snapshot("a-1.0", 51, 1).manual(),
+                Manifest { taken: jiff::Timestamp::from_second(63).unwrap(), ..first() },
+            ],
+            &[51],
+        ),
         ("a bump before there was a mark", vec![first(), of_0_5(snapshot("b-1.0", 90, 2))], &[90]),
         (
             "two histories name each other",
@@ -203,6 +229,33 @@ fn what_the_writers_write_down_gives_the_candidates() {
             "the lost cluster comes back",
             after(reinstalled(), [snapshot("a-1.0", 95, 12).installed_as("lost")]),
             &[90, 95],
+        ),
+        (
+            "one of two clusters that ran side by side is restored",
+            after(
+                reinstalled(),
+                [snapshot("a-1.0", 55, 12).installed_as("lost"), restored("lost")],
+            ),
+            &[90, 1050],
+        ),
+        (
+            "an etcd without Kubernetes is restored beside one with it",
+            vec![
+                first().installed_as("main").manual(),
+                snapshot("e-1.0", 20, 11).manual(),
+                snapshot("f-1.0", 20, 12).manual().marked(),
+            ],
+            &[20, 50],
+        ),
+        (
+            "a second restore by hand, with a bump",
+            vec![
+                first(),
+                snapshot("a-1.0", 30, 11).marked(),
+                snapshot("a-1.0", 60, 12),
+                snapshot("a-1.0", 1035, 13).marked(),
+            ],
+            &[1035],
         ),
         (
             "the other writer's clock is ahead",
@@ -266,6 +319,31 @@ fn a_late_segment_is_covered_by_a_claim_and_a_recording_that_goes_on_is_not() {
     };
     assert_eq!(with_segment_until(130), [1050]);
     assert_eq!(with_segment_until(140), [55, 1050]);
+}
+
+#[test]
+fn a_copy_with_a_fast_clock_does_not_hide_what_its_original_records() {
+    let store = write(&[], &[snapshot("a-1.0", 50, 1), snapshot("b-1.0", 30, 420).marked()]);
+    let mut catalog = catalog(&store);
+    catalog.segments.insert(segment(&tag_of(&store[0]), [50, 55, 60, 140]), 1);
+    catalog.sort();
+    assert_eq!(candidates(&catalog), [30, 55]);
+}
+
+#[test]
+fn a_claim_covers_the_series_that_its_writer_has_not_listed() {
+    let old = write(&[], &[snapshot("a-1.0", 40, 1).manual(), snapshot("a-1.0", 50, 2)]);
+    let listed = write(&old[1..], &[snapshot("b-2.0", 1050, 3).marked()]);
+    assert_eq!(candidates(&catalog(&after(old[..1].to_vec(), listed))), [1050]);
+}
+
+#[test]
+fn a_history_that_a_rehearsal_has_replaced_is_kept_while_the_doubt_lasts() {
+    let empty_again = [snapshot("a-1.0", 50, 1), snapshot("a-1.0", 5, 2)];
+    let rehearsal = [snapshot("b-1.0", 50, 3).marked(), snapshot("a-1.0", 9, 4)];
+    let store = write(&write(&[], &empty_again), &rehearsal);
+    let catalog = catalog(&store);
+    assert!(catalog.protected().snapshots.iter().any(|name| name.taken == store[0].taken));
 }
 
 #[test]
