@@ -16,6 +16,8 @@
 //!   a segment is left.
 //! - A copy of the cluster looks like its successor until the cluster has stored more. If the copy
 //!   has a later lineage, the segments of the next 15 s do not show that either.
+//! - Files without a manifest are ordered by their times, so no directory has both such files and a
+//!   snapshot of a clock that is behind.
 //! - Segments continue only their recorder's snapshots, and not those of a second writer.
 //! - A revision that several histories have means the newest of them, even if that one is damaged.
 //!   `list` must then say that the older window is to be had by its times.

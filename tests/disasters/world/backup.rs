@@ -37,6 +37,8 @@ pub struct Backup {
     /// The files in which the test has flipped a bit.
     pub flipped: BTreeSet<PathBuf>,
     pub has_lost_files: bool,
+    /// Whether a writer whose clock is behind has stored a snapshot.
+    pub has_backdated_snapshot: bool,
 }
 
 /// The states in a directory.
@@ -117,7 +119,7 @@ impl Backup {
         // Without the files that were stored after it, nothing tells a rival from a successor.
         let removes =
             !matches!(damage, BackupDamage::FlippedSnapshot | BackupDamage::FlippedSegment);
-        if removes && self.has_rival() {
+        if removes && (self.has_rival() || self.has_backdated_snapshot) {
             return None;
         }
         Some(match damage {

@@ -5,7 +5,7 @@
 //! | A foreign cluster writes | Begins |
 //! | The first snapshot after a restore by hand that etcd's status does not show | Begins |
 //! | The first snapshot with a cluster ID that a foreign cluster has used there | Begins |
-//! | Otherwise, the first snapshot after a restore by the operator | Ends |
+//! | Otherwise, the first snapshot after a restore by the operator | Ends, unless the cluster has gone on beside another installation, which may be alive too |
 //! | A snapshot that supersedes the other candidates | Ends |
 //! | A file is lost, which may be the one that has ended a doubt | Returns |
 
@@ -21,6 +21,10 @@ use crate::sequence::{Place, Restore};
 pub struct Doubt {
     is_open: bool,
     was_ever_open: bool,
+    /// Whether another installation of Kubernetes has backups here that nothing has replaced.
+    has_other_installation: bool,
+    /// Whether the user's cluster has stored more since.
+    has_neighbour: bool,
     /// The history and the cluster ID of the last snapshot of the user's cluster.
     last_saved: Option<(usize, u64)>,
     foreign_cluster_ids: BTreeSet<u64>,
@@ -36,12 +40,18 @@ impl Doubt {
         self.begin();
     }
 
+    pub fn note_other_installation(&mut self) {
+        self.has_other_installation = true;
+    }
+
     pub fn note_lost_file(&mut self) {
         self.is_open = self.was_ever_open;
     }
 
     pub fn settle(&mut self) {
         self.is_open = false;
+        self.has_other_installation = false;
+        self.has_neighbour = false;
     }
 
     fn begin(&mut self) {
@@ -59,6 +69,12 @@ impl World<'_> {
 
     /// The directory has just got a snapshot of the newest history, or had one already.
     pub(super) fn note_own_backup(&mut self, place: Place) {
+        self.note_first_snapshot(place);
+        let doubt = &mut self.backup_mut(place).doubt;
+        doubt.has_neighbour |= doubt.has_other_installation;
+    }
+
+    fn note_first_snapshot(&mut self, place: Place) {
         let history = self.truth.newest_history();
         let cluster_id = self.cluster_id;
         let before = self.backup_mut(place).doubt.last_saved.replace((history, cluster_id));
@@ -78,7 +94,7 @@ impl World<'_> {
             cluster_id != earlier_id && doubt.foreign_cluster_ids.contains(&cluster_id);
         if is_hidden || has_foreign_id {
             doubt.begin();
-        } else if !is_by_hand {
+        } else if !is_by_hand && !doubt.has_neighbour {
             doubt.settle();
         }
     }

@@ -131,6 +131,12 @@ impl World<'_> {
         if was_recording {
             self.record_blank_cluster(&continuous);
         }
+        if blank == Blank::Installed {
+            self.nightly.doubt.note_other_installation();
+            if was_recording {
+                self.continuous.doubt.note_other_installation();
+            }
+        }
         self.kill_members();
         let run = began..leave_gap();
         self.continuous.foreign_times.extend(was_recording.then(|| run.clone()));

@@ -35,6 +35,11 @@ impl World<'_> {
             self.take_nightly_backup();
         }
         self.write();
+        // Only its time tells whether a snapshot is newer than files that have lost their manifest.
+        let backup = self.backup_mut(place);
+        let clock =
+            if clock == Clock::Behind && backup.has_lost_files { Clock::Right } else { clock };
+        backup.has_backdated_snapshot |= clock == Clock::Behind;
         // Only the library can be given another clock.
         let writer = if clock == Clock::Right { Writer::Command } else { Writer::External };
         self.save_own_snapshot(&Author {
