@@ -2,7 +2,7 @@
 //! consent, or asks a needless question.
 
 use crate::run::Case;
-use crate::sequence::BackupDamage::MissingSnapshot;
+use crate::sequence::BackupDamage::{MissingManifest, MissingSnapshot};
 use crate::sequence::Clock::{Ahead, Behind, Right};
 use crate::sequence::Content::{Kubernetes, Other};
 use crate::sequence::Encryption::{Encrypted, Plain};
@@ -160,6 +160,10 @@ fn choices() -> Vec<Named> {
         (
             "a-cluster-with-a-job-is-installed-again",
             Sequence { writer: Command, events: vec![InstalledAgain], ..managed() },
+        ),
+        (
+            "only-the-cluster-that-is-installed-again-has-a-manifest",
+            Sequence { events: vec![InstalledAgain, BackupDamage(MissingManifest)], ..managed() },
         ),
         (
             "a-restored-cluster-is-installed-again-and-restored",

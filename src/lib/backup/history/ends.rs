@@ -11,6 +11,7 @@ use etcd_operator_types::Timestamp;
 use super::catalog::Catalog;
 use super::latest::History;
 use super::moment::{Moment, local_zone};
+use super::placement::is_newcomer;
 use super::segment::{DIRECTORY, Segment};
 use super::tag::{SeriesId, tag_of};
 use super::timeline::is_step;
@@ -92,8 +93,10 @@ impl Catalog {
         let current = self.series_of_tag(&newest.tag).and_then(|id| history_of(&id));
         let Some(current) = current else { return Vec::new() };
         let beyond = self.traces_beyond(newest);
-        let has_successor =
-            beyond.iter().filter_map(|trace| trace.history.as_ref()).any(|id| !current.has(id));
+        let has_successor = beyond.iter().any(|trace| match &trace.history {
+            Some(id) => !current.has(id),
+            None => is_newcomer(current),
+        });
         let is_ambiguous = histories.iter().filter(|history| history.is_candidate).count() > 1;
         let bases = self.backups.iter().rev().map(|backup| (tag_of(&backup.manifest), backup));
         let bases = BTreeMap::from_iter(bases);
@@ -182,7 +185,9 @@ impl Catalog {
         let is_recorded = rank.has_rising_revisions;
         let is_newer = |trace: &Trace| {
             let is_later = trace.time >= window.until;
-            let Some(other) = &trace.history else { return is_later };
+            // Beside a cluster that has found another's backups here, files without a manifest may
+            // be all that is left of the first cluster.
+            let Some(other) = &trace.history else { return is_later || is_newcomer(own) };
             match ranks.get(other) {
                 Some(of_other) if of_other.position != rank.position => {
                     of_other.position > rank.position
