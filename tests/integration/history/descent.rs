@@ -1,4 +1,4 @@
-//! One etcd is one history, whoever writes it, and a cluster that is installed again is another.
+//! One etcd is one history, whichever process writes it, and a cluster that is installed again is another.
 
 use std::fs;
 

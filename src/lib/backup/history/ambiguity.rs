@@ -66,7 +66,8 @@ impl Catalog {
         let Some(id) = self.series_of_tag(tag) else { return false };
         let Some(own) = histories.iter().find(|history| history.has(&id)) else { return false };
         supersedes.iter().filter_map(|name| named(&histories, name)).any(|other| {
-            let was_named = own.claims.iter().any(|it| it.superseded && other.is_subject_of(it));
+            let was_named =
+                own.claims.iter().any(|claim| claim.superseded && other.is_subject_of(claim));
             let has_stopped = own.last.time.since(other.last.time) > LONGEST_PAUSE;
             other.is_candidate && other.id != own.id && (!was_named || has_stopped)
         })

@@ -1,7 +1,7 @@
 //! Decides which history of a store has the latest state. Readers, `verify`, the status and the
 //! retention all use [`histories`]. There is no I/O here.
 //!
-//! 1. One etcd is one history, whoever writes it. A writer names the series that it continues.
+//! 1. One etcd is one history, whichever process writes it. A writer names the series that it continues.
 //! 2. Two histories never share a name.
 //! 3. Only a written claim replaces a history.
 //! 4. A claim covers only what existed when it was made.

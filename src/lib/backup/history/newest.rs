@@ -59,7 +59,8 @@ impl NewestHistory {
         let cluster = request.cluster_lineage(cluster_id);
         let mut catalog = Catalog::of_snapshots(store).await?;
         let histories = catalog.histories();
-        let mut superseded = Vec::from_iter(histories.iter().filter(|it| it.is_superseded));
+        let mut superseded =
+            Vec::from_iter(histories.iter().filter(|history| history.is_superseded));
         superseded.extend(request.supersedes.iter().filter_map(|name| named(&histories, name)));
 
         let (Wanted::NewestFrom(known) | Wanted::Only(known)) = wanted;
@@ -70,7 +71,8 @@ impl NewestHistory {
             }
             Wanted::Only(own) => number == own,
         };
-        let of_same_id = || catalog.manifests().filter(|it| it.cluster_id == cluster.cluster_id);
+        let of_same_id =
+            || catalog.manifests().filter(|manifest| manifest.cluster_id == cluster.cluster_id);
         let own = || of_same_id().filter(|manifest| manifest.cluster_lineage() == cluster);
         let in_use = of_same_id().map(|manifest| manifest.history).fold(known, u32::max);
         // A new history must not get the name of one that was replaced and then pruned.

@@ -182,7 +182,10 @@ impl Writer<'_> {
     }
 
     fn names(&self, history: &History<'_>, all: &[History<'_>]) -> bool {
-        self.supersedes.iter().filter_map(|name| named(all, name)).any(|it| it.id == history.id)
+        self.supersedes
+            .iter()
+            .filter_map(|name| named(all, name))
+            .any(|found| found.id == history.id)
     }
 
     fn number_in(&self, history: &History<'_>) -> Option<u32> {
@@ -236,7 +239,9 @@ impl Writer<'_> {
         marked.is_some_and(|revision| revision <= self.revision && self.lead <= revision)
             && !last.newest.restored
             && !last.series.iter().flat_map(Series::descents).any(|descent| descent.recorded)
-            && own.any(|it| !it.newest.restored && it.last.revision <= last.last.revision)
+            && own.any(|earlier| {
+                !earlier.newest.restored && earlier.last.revision <= last.last.revision
+            })
     }
 
     /// A blank cluster begins after the loss. A cluster that ran at the same time is a neighbour.
