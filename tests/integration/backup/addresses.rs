@@ -253,7 +253,7 @@ fn a_failed_request_is_not_taken_for_a_missing_or_damaged_backup() {
 
 /// The real server keeps its objects in a file system, where a file and a directory cannot have one name.
 #[test]
-#[ignore = "needs an object store"]
+#[ignore = "needs an object store; long"]
 fn a_prefix_with_backups_wins_over_an_object_of_the_same_name() {
     const BACKUP: &str = "20261226T012002Z-manual-0dc3da6cd45d0625";
     let s3 = S3::up();
@@ -322,7 +322,7 @@ fn a_store_without_tls_takes_only_encrypted_backups() {
 
 /// The server demands no checksum, but it verifies the checksum and the signature that it gets.
 #[test]
-#[ignore = "needs etcd and an object store"]
+#[ignore = "needs etcd and an object store; long"]
 fn each_upload_has_a_signed_checksum_as_object_lock_demands() {
     let s3 = S3::without_tls();
     let cluster = Cluster::start(1, &[]);
