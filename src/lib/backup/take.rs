@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use async_compression::Level;
 use async_compression::tokio::write::ZstdEncoder;
-use etcd_operator_etcd::client::{MemberStatus, Snapshot};
+use etcd_operator_etcd::client::Snapshot;
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_types::Timestamp;
 use object_store::buffered::BufWriter;
@@ -250,39 +250,4 @@ async fn read_back(
         read.db_sha256
     );
     Err(Error::Damaged(format!("{why}: the store altered the data")))
-}
-
-/// Checks that the member has the cluster's data: a linearizable read shows that it is part of a
-/// quorum, and there is no CORRUPT alarm. Returns the member's status and its name.
-pub(crate) async fn check_source(
-    etcd: &dyn Endpoint,
-    request: &Request,
-) -> Result<(MemberStatus, String), Error> {
-    let members = etcd.member_list(CALL_TIMEOUT).await?;
-    let status = etcd.status(CALL_TIMEOUT).await?;
-    if let Some(wanted) = request.cluster_id.filter(|id| *id != members.cluster_id) {
-        let why = format!(
-            "{} belongs to cluster {}, but a backup of {} was requested",
-            etcd.url(),
-            members.cluster_id,
-            wanted
-        );
-        return Err(Error::Source(why));
-    }
-    if status.is_learner {
-        return Err(Error::Source(format!(
-            "{} is a learner and may not have all the data yet",
-            etcd.url()
-        )));
-    }
-    if !status.corrupt_members().is_empty() {
-        let why = format!(
-            "etcd has raised the alarm CORRUPT, so it is unknown which member's data is correct \
-             ({})",
-            status.errors.join("; ")
-        );
-        return Err(Error::Corrupt(why));
-    }
-    let own = members.members.into_iter().find(|member| member.id == status.member_id);
-    Ok((status, own.map(|member| member.name).unwrap_or_default()))
 }

@@ -7,10 +7,9 @@ use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
 use super::latest::{History, named};
-use super::legacy::is_legacy;
 use super::moment::Moment;
 use super::segment::Segment;
-use super::series::Mark;
+use super::series::{Mark, Series};
 use super::tag::{SeriesId, tag_of};
 use super::timeline::LONGEST_PAUSE;
 use crate::error::Error;
@@ -94,7 +93,7 @@ impl Catalog {
         for Candidate { series, .. } in candidates.iter().skip(1) {
             self.protect_start(series, &mut protected);
         }
-        for series in self.series().into_iter().filter(is_legacy) {
+        for series in self.series().into_iter().filter(Series::is_legacy) {
             self.protect_start(&[series.id], &mut protected);
         }
         protected

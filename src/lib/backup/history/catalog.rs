@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use etcd_operator_types::Timestamp;
 
-use super::latest::{History, named};
+use super::latest::{History, histories, named};
 use super::segment::Segment;
+use super::series::{Mark, Series};
 use super::tag::{SeriesId, family_in, family_of, history_in, tag_of};
 use super::timeline::{Run, reached, runs, timed_runs};
 use super::window::Window;
@@ -77,6 +78,34 @@ impl Catalog {
             let rank = ranks.get(&SeriesId::of(manifest));
             (rank.map(|rank| rank.of_revision(manifest.revision)), name.clone())
         });
+    }
+
+    pub(super) fn histories(&self) -> Vec<History<'_>> {
+        histories(self.series())
+    }
+
+    /// All series that have a manifest, including those of other writers.
+    pub(super) fn series(&self) -> Vec<Series<'_>> {
+        let mut all = BTreeMap::<SeriesId, Vec<&Manifest>>::new();
+        for manifest in self.manifests().chain(&self.foreign) {
+            all.entry(SeriesId::of(manifest)).or_default().push(manifest);
+        }
+        all.into_iter().filter_map(|(id, snapshots)| self.series_of(id, snapshots)).collect()
+    }
+
+    /// A snapshot's time is rounded so that the series is short, and the rounding causes no overlap.
+    fn series_of<'a>(&self, id: SeriesId, mut snapshots: Vec<&'a Manifest>) -> Option<Series<'a>> {
+        snapshots.sort_by_key(|snapshot| Mark::of(snapshot));
+        let oldest = *snapshots.first()?;
+        let newest = *snapshots.last()?;
+        let mut first = Mark { revision: oldest.revision, time: oldest.reached() };
+        let mut last = Mark::of(newest);
+        let tags = BTreeSet::from_iter(snapshots.iter().map(|snapshot| tag_of(snapshot)));
+        for segment in tags.iter().flat_map(|tag| self.segments_of(tag)) {
+            first = first.min(Mark { revision: segment.after, time: segment.from });
+            last = last.max(Mark { revision: segment.last, time: segment.until });
+        }
+        Some(Series { long_name: id.long_name(), id, snapshots, newest, first, last })
     }
 
     pub(super) fn ranks(&self, histories: &[History<'_>]) -> BTreeMap<SeriesId, Rank> {

@@ -9,12 +9,14 @@
 //!
 //! `placement` decides what a writer writes. `legacy` supplies it for the manifests that lack it.
 
+mod identity;
+mod legacy;
+
 use std::collections::BTreeSet;
 
 use etcd_operator_types::Timestamp;
 
-use super::catalog::Catalog;
-use super::legacy;
+pub(super) use self::identity::{Identity, grace};
 use super::series::{Mark, Series};
 use super::tag::SeriesId;
 use crate::descent::Claim;
@@ -39,14 +41,8 @@ pub(super) struct History<'a> {
     pub(super) is_superseded: bool,
 }
 
-impl Catalog {
-    pub(super) fn histories(&self) -> Vec<History<'_>> {
-        histories(self.series())
-    }
-}
-
 /// Joins the series into histories, and finds the candidates. Those come last.
-fn histories(all: Vec<Series<'_>>) -> Vec<History<'_>> {
+pub(super) fn histories(all: Vec<Series<'_>>) -> Vec<History<'_>> {
     let joined = legacy::join(join(all));
     let mut histories = Vec::from_iter(joined.into_iter().filter_map(History::new));
     let names = Vec::from_iter(histories.iter().map(|own| own.unique_name(&histories)));

@@ -68,7 +68,7 @@
 //! | | `check` | Reads all files to find damage |
 //! | Histories | `series` | What each writer has stored |
 //! | | `latest` | Which history has the latest state |
-//! | | `legacy` | Reads older manifests for `latest` |
+//! | | `latest/legacy` | Reads older manifests for `latest` |
 //! | | `ambiguity` | The question, and what the retention keeps until it is answered |
 //! | | `placement` | To which history a new snapshot belongs, and what it replaces |
 //! | | `origin` | Asks etcd and the store for `placement` |
@@ -94,7 +94,6 @@ mod fold;
 mod former;
 mod joints;
 mod latest;
-mod legacy;
 mod listing;
 mod lookup;
 mod merge;

@@ -6,14 +6,14 @@ use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
+use super::latest::Identity;
 use super::newest::{NewestHistory, Wanted};
-use super::placement::{Identity, Number, Writer};
+use super::placement::{Number, Writer};
 use super::tag::{SeriesId, short_name};
 use crate::descent::{Descent, KUBE_SYSTEM, uid_of};
 use crate::error::Error;
 use crate::request::Request;
 use crate::store::Store;
-use crate::take::check_source;
 
 /// A member that may be backed up, and the place of its snapshot among the store's histories.
 pub(crate) struct Origin {
@@ -102,6 +102,41 @@ impl Origin {
         }
         Ok(())
     }
+}
+
+/// Checks that the member has the cluster's data: a linearizable read shows that it is part of a
+/// quorum, and there is no CORRUPT alarm. Returns the member's status and its name.
+async fn check_source(
+    etcd: &dyn Endpoint,
+    request: &Request,
+) -> Result<(MemberStatus, String), Error> {
+    let members = etcd.member_list(CALL_TIMEOUT).await?;
+    let status = etcd.status(CALL_TIMEOUT).await?;
+    if let Some(wanted) = request.cluster_id.filter(|id| *id != members.cluster_id) {
+        let why = format!(
+            "{} belongs to cluster {}, but a backup of {} was requested",
+            etcd.url(),
+            members.cluster_id,
+            wanted
+        );
+        return Err(Error::Source(why));
+    }
+    if status.is_learner {
+        return Err(Error::Source(format!(
+            "{} is a learner and may not have all the data yet",
+            etcd.url()
+        )));
+    }
+    if !status.corrupt_members().is_empty() {
+        let why = format!(
+            "etcd has raised the alarm CORRUPT, so it is unknown which member's data is correct \
+             ({})",
+            status.errors.join("; ")
+        );
+        return Err(Error::Corrupt(why));
+    }
+    let own = members.members.into_iter().find(|member| member.id == status.member_id);
+    Ok((status, own.map(|member| member.name).unwrap_or_default()))
 }
 
 impl<'a> Writer<'a> {

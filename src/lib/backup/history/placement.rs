@@ -2,11 +2,10 @@
 //! into the snapshot's manifest, from which `latest` reads it. There is no I/O here.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use etcd_operator_types::Timestamp;
 
-use super::latest::{Cause, History, named};
+use super::latest::{Cause, History, Identity, grace, named};
 use super::series::Series;
 use super::tag::SeriesId;
 use super::timeline::LONGEST_PAUSE;
@@ -31,14 +30,6 @@ pub(super) struct Writer<'a> {
     pub(super) contradicted: &'a [SeriesId],
 }
 
-/// What a cluster keeps through a restore, as far as it is known.
-pub(super) struct Identity {
-    /// The UID of the Namespace kube-system.
-    pub(super) kubernetes: Option<String>,
-    /// The UID of the EtcdCluster. A cluster that is released and adopted again gets another one.
-    pub(super) etcd_cluster: Option<String>,
-}
-
 /// The number that a snapshot gets within its writer's lineage.
 #[derive(Clone, Copy)]
 pub(super) enum Number {
@@ -50,34 +41,6 @@ pub(super) enum Number {
     },
     /// That of the history which etcd continues, or else this unused one.
     Free { unused: u32 },
-}
-
-impl Identity {
-    pub(super) fn of(history: &History<'_>) -> Self {
-        let mut descents = history.series.iter().flat_map(Series::descents);
-        let is_managed = history.series.iter().any(|series| !series.newest.cluster.is_empty());
-        Self {
-            kubernetes: descents.find_map(|descent| descent.kubernetes_uid.clone()),
-            etcd_cluster: is_managed.then(|| history.id.cluster.cluster_uid.clone()),
-        }
-    }
-
-    /// Whether both are of one Kubernetes cluster. Returns `None` if that is unknown.
-    fn has_kubernetes_of(&self, other: &Self) -> Option<bool> {
-        Some(self.kubernetes.as_ref()? == other.kubernetes.as_ref()?)
-    }
-
-    /// Whether nothing shows that the two are different clusters.
-    pub(super) fn may_be(&self, other: &Self) -> bool {
-        let has_same_object = || Some(self.etcd_cluster.as_ref()? == other.etcd_cluster.as_ref()?);
-        self.has_kubernetes_of(other).or_else(has_same_object).unwrap_or(true)
-    }
-}
-
-/// For how long after a claim the files of a history may still come. After a restore by the operator
-/// another node may record, with another clock.
-pub(super) fn grace(lineage: i64, replaced: &History<'_>) -> Duration {
-    if lineage > replaced.id.cluster.lineage { LONGEST_PAUSE } else { Duration::ZERO }
 }
 
 impl Writer<'_> {

@@ -2,12 +2,9 @@
 //! cluster ID and the lineage. An EtcdBackup and a job with `snapshot save` are two writers, so they
 //! store two series even if they back up the same etcd.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use etcd_operator_types::Timestamp;
 
-use super::catalog::Catalog;
-use super::tag::{SeriesId, tag_of};
+use super::tag::SeriesId;
 use crate::descent::{Claim, Descent};
 use crate::manifest::Manifest;
 
@@ -39,36 +36,15 @@ impl Mark {
     }
 }
 
-impl Catalog {
-    /// All series that have a manifest, including those of other writers.
-    pub(super) fn series(&self) -> Vec<Series<'_>> {
-        let mut all = BTreeMap::<SeriesId, Vec<&Manifest>>::new();
-        for manifest in self.manifests().chain(&self.foreign) {
-            all.entry(SeriesId::of(manifest)).or_default().push(manifest);
-        }
-        all.into_iter().filter_map(|(id, snapshots)| self.series_of(id, snapshots)).collect()
-    }
-
-    /// A snapshot's time is rounded so that the series is short, and the rounding causes no overlap.
-    fn series_of<'a>(&self, id: SeriesId, mut snapshots: Vec<&'a Manifest>) -> Option<Series<'a>> {
-        snapshots.sort_by_key(|snapshot| Mark::of(snapshot));
-        let oldest = *snapshots.first()?;
-        let newest = *snapshots.last()?;
-        let mut first = Mark { revision: oldest.revision, time: oldest.reached() };
-        let mut last = Mark::of(newest);
-        let tags = BTreeSet::from_iter(snapshots.iter().map(|snapshot| tag_of(snapshot)));
-        for segment in tags.iter().flat_map(|tag| self.segments_of(tag)) {
-            first = first.min(Mark { revision: segment.after, time: segment.from });
-            last = last.max(Mark { revision: segment.last, time: segment.until });
-        }
-        Some(Series { long_name: id.long_name(), id, snapshots, newest, first, last })
-    }
-}
-
 impl<'a> Series<'a> {
     /// What its snapshots say about their descent. Those of releases up to 0.6.0 say nothing.
     pub(super) fn descents(&self) -> impl DoubleEndedIterator<Item = &'a Descent> {
         self.snapshots.iter().filter_map(|snapshot| snapshot.descent.as_ref())
+    }
+
+    /// Whether a release up to 0.6.0 has written its oldest snapshot.
+    pub(super) fn is_legacy(&self) -> bool {
+        self.snapshots.first().is_some_and(|oldest| oldest.descent.is_none())
     }
 
     pub(super) fn continues(&self, other: &Self) -> bool {

@@ -2,9 +2,9 @@ use jiff::tz::TimeZone;
 
 use super::*;
 use crate::descent::Descent;
-use crate::history::catalog::Unusable;
+use crate::history::catalog::{Catalog, Unusable};
 use crate::history::moment::Moment;
-use crate::history::placement::{Identity, Number, Writer};
+use crate::history::placement::{Number, Writer};
 use crate::history::tag::tag_of;
 use crate::history::timeline::tests::segment;
 use crate::manifest::Name;

@@ -3,11 +3,10 @@
 
 use std::cmp::Reverse;
 
-use super::latest::{Cause, History};
-use super::placement::{Identity, grace};
-use super::series::{Mark, Series};
-use super::timeline::LONGEST_PAUSE;
+use super::{Cause, History, Identity, grace};
 use crate::descent::Claim;
+use crate::history::series::{Mark, Series};
+use crate::history::timeline::LONGEST_PAUSE;
 use crate::manifest::Manifest;
 
 /// Joins the series of different writers that have one cluster ID, and whose revisions never fall.
@@ -31,7 +30,7 @@ fn are_one_etcd(one: &[Series<'_>], other: &[Series<'_>]) -> bool {
         left.id.cluster.cluster_id == right.id.cluster.cluster_id
             && left.id.cluster.cluster_uid != right.id.cluster.cluster_uid
     };
-    later.iter().all(is_legacy)
+    later.iter().all(Series::is_legacy)
         && one.iter().all(|left| other.iter().all(|right| fits(left, right)))
         && !has_fall(one.iter().chain(other))
 }
@@ -55,11 +54,6 @@ fn has_fall<'s, 'a: 's>(all: impl Iterator<Item = &'s Series<'a>>) -> bool {
     })
 }
 
-/// Whether an earlier release has written the oldest snapshot of a series.
-pub(super) fn is_legacy(series: &Series<'_>) -> bool {
-    series.snapshots.first().is_some_and(|oldest| oldest.descent.is_none())
-}
-
 /// The claims that a history's older manifests stand for.
 pub(super) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
     let mut claims = Vec::new();
@@ -70,7 +64,7 @@ pub(super) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
         {
             claims.extend(other.claims_on(Cause::Supersedes, |_| snapshot.reached()));
         }
-        for later in own.series.iter().filter(|series| is_legacy(series)) {
+        for later in own.series.iter().filter(|series| series.is_legacy()) {
             // A history that was adopted again goes by its new UID.
             let is_same_cluster = |earlier: &Series<'_>| {
                 later.id.cluster.cluster_uid == earlier.id.cluster.cluster_uid
