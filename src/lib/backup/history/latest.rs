@@ -54,8 +54,12 @@ pub(super) fn histories(all: Vec<Series<'_>>) -> Vec<History<'_>> {
         // A writer lists only the newest snapshots, so its claim may name only some of the series.
         let on_history =
             Vec::from_iter(all_claims.iter().filter(|claim| history.is_subject_of(claim)));
-        let is_covered =
-            |series: &Series<'_>| on_history.iter().any(|claim| series.is_covered_by(claim));
+        let is_covered = |series: &Series<'_>| {
+            // A claim that names the series has the time of that writer's clock, so only it counts.
+            let is_named = on_history.iter().any(|claim| claim.history == series.long_name);
+            let applies = |claim: &Claim| !is_named || claim.history == series.long_name;
+            on_history.iter().any(|claim| applies(claim) && series.is_covered_by(claim))
+        };
         history.is_candidate = !history.series.iter().all(is_covered);
         history.is_superseded = on_history.iter().any(|claim| claim.superseded);
     }

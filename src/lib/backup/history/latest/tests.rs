@@ -331,6 +331,16 @@ fn a_copy_with_a_fast_clock_does_not_hide_what_its_original_records() {
 }
 
 #[test]
+fn a_second_writers_fast_clock_does_not_hide_what_the_first_records() {
+    let job = snapshot("a-1.0", 52, 60).manual();
+    let store = write(&[], &[snapshot("a-1.0", 50, 1), job, snapshot("b-1.0", 30, 2).marked()]);
+    let mut catalog = catalog(&store);
+    catalog.segments.insert(segment(&tag_of(&store[0]), [50, 55, 60, 140]), 1);
+    catalog.sort();
+    assert_eq!(candidates(&catalog), [30, 55]);
+}
+
+#[test]
 fn a_claim_covers_the_series_that_its_writer_has_not_listed() {
     let old = write(&[], &[snapshot("a-1.0", 40, 1).manual(), snapshot("a-1.0", 50, 2)]);
     let listed = write(&old[1..], &[snapshot("b-2.0", 1050, 3).marked()]);
