@@ -4,14 +4,11 @@
 
 use std::time::Duration;
 
-use serde_json::json;
-
 use super::footprint::counters::peak_memory;
 use super::manual_baseline::{
     Actor, compact, measured, print_result, replace_wiped_disk, until_backed_up,
 };
 use super::recovery::{Members, restore_by_hand, restore_by_operator};
-use crate::support::objects::{NAMESPACE, kubectl};
 use crate::support::{Fixture, seed_data, space};
 
 /// Writes per second through the API, as for a wiped disk.
@@ -48,21 +45,10 @@ impl Cluster {
         let cluster = Self { actor, fixture: actor.fixture(3), megabytes };
         let fixture = &cluster.fixture;
         actor.pivot(fixture, 1);
-        // Recording each write would only slow the fill down.
-        cluster.patch_default_backup(&json!({"suspend": true}));
         seed_data::fill_with_objects(fixture, &fixture.endpoints()[0], megabytes);
         compact(fixture);
-        cluster.patch_default_backup(&json!({"suspend": false}));
         println!("== {actor:?}: the database's size and use in MB: {:?}", space::sizes(fixture));
         cluster
-    }
-
-    fn patch_default_backup(&self, spec: &serde_json::Value) {
-        if self.actor == Actor::Operator {
-            let patch = format!("--patch={}", json!({"spec": spec}));
-            let args = ["patch", "etcdbackup", "default", "-n", NAMESPACE, "--type=merge", &patch];
-            kubectl(&self.fixture, &args);
-        }
     }
 
     /// Runs an operation once the default backup has so many copies, and returns its seconds.

@@ -124,6 +124,42 @@ fn a_gap_and_a_torn_a_missing_or_a_foreign_segment_are_named() {
     assert_eq!(verified.status.code(), Some(1));
 }
 
+/// etcd reads the whole backlog of a watch again and again, and stalls its writes meanwhile.
+#[test]
+#[ignore = "needs etcd; long; heavy"]
+fn a_burst_is_caught_up_with_and_a_large_backlog_is_skipped_for_a_new_snapshot() {
+    let (cluster, history) = (Cluster::start(1, &[]), History::new());
+    let member = &cluster.members[0];
+    let write_megabytes = |count| {
+        member.call(async |etcd| {
+            for _ in 0..count {
+                etcd.put("/large", vec![7; 1 << 20], None).await.unwrap();
+            }
+        });
+        Writes::new().make(member, 200)
+    };
+    let recording = history.record(&cluster);
+    recording.says("took the snapshot");
+    history.reaches(write_megabytes(0).revision, &recording);
+    drop(recording);
+
+    let after_burst = write_megabytes(40);
+    let recording = history.record(&cluster);
+    history.reaches(after_burst.revision, &recording);
+    assert!(!recording.log().contains("are not recorded"), "{}", recording.log());
+    drop(recording);
+
+    let after_import = write_megabytes(250);
+    let recording = history.record(&cluster);
+    history.reaches(after_import.revision, &recording);
+    assert!(recording.log().contains("are not recorded"), "{}", recording.log());
+    let latest = write_megabytes(0);
+    history.reaches(latest.revision, &recording);
+    drop(recording);
+    refuses(&history, Moment::Revision(after_burst.revision + 200), "in a gap");
+    [&after_burst, &latest].iter().for_each(|state| restores(&history, state));
+}
+
 #[test]
 #[ignore = "needs etcd"]
 fn a_cluster_that_was_created_again_under_the_same_id_is_not_mixed_in() {

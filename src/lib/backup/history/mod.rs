@@ -49,6 +49,7 @@
 //! | | `source` | The calls to etcd |
 //! | | `newest` | Finds where the stored revisions end |
 //! | | `resume` | Decides whether etcd continues the stored revisions |
+//! | | `backlog` | Decides whether the recorder is too far behind to catch up |
 //! | | `receive` | Groups revisions into segments |
 //! | | `upload` | Stores the segments |
 //! | Upkeep | `upkeep` | Lists, prunes and merges in rounds |
@@ -83,6 +84,7 @@
 //! | | `joints` | Checks that the files continue one another |
 
 mod ambiguity;
+mod backlog;
 mod budget;
 mod bundle;
 mod catalog;

@@ -3,7 +3,7 @@
 //! One segment is open at a time. After each interval, a linearizable read tells etcd's revision.
 //! Once the watch has reached that revision, the segment is closed and queued for the upload,
 //! unless an earlier one is still queued. A segment is also closed when it is full, or when the
-//! clock steps. If the queue overflows, the watch ends.
+//! clock steps. The watch ends if the queue overflows, or if the backlog is too large.
 
 use std::collections::{BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -16,6 +16,7 @@ use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use super::backlog::Backlog;
 use super::segment::{Entry, Lease, Segment};
 use super::source::{Changes, Source};
 use super::state::State;
@@ -37,9 +38,10 @@ pub(super) struct Pending {
 }
 
 /// The segment that receives the revisions.
-pub(super) struct Open {
+pub(super) struct Open<'a> {
     pub(super) pending: Pending,
     pub(super) queue: mpsc::Sender<Pending>,
+    pub(super) backlog: &'a Backlog,
     pub(super) clock: fn() -> Timestamp,
     /// etcd's revision when the watch was opened. The revisions up to this one already existed
     /// then, so they get the segment's current time, however long the catch-up takes.
@@ -59,7 +61,7 @@ pub(super) async fn next(changes: &mut Changes) -> Result<Revision, Error> {
     Ok(changes.next().await.ok_or_else(|| Error::Source("the watch has ended".into()))??)
 }
 
-impl Open {
+impl Open<'_> {
     /// Receives revisions until the watch fails, and closes a segment after each `interval`.
     pub(super) async fn receive(
         &mut self,
@@ -87,6 +89,7 @@ impl Open {
                 let silent = |_| Error::Source(format!("the watch of {} has stalled", etcd.url()));
                 self.add(timeout(CALL_TIMEOUT, next(changes)).await.map_err(silent)??)?;
             }
+            self.backlog.caught_up();
             self.advance()?;
             // Close the segment only if the queue is empty, so that a slow store gets fewer and
             // larger segments.
@@ -112,8 +115,16 @@ impl Open {
         segment.last = number;
         let entry =
             Entry { revision: number, time: segment.until.as_millis(), events, leases: Vec::new() };
-        *bytes += entry.encoded_len() + size_of::<Entry>() + size_of_val(&*entry.events);
+        let entry_bytes = entry.encoded_len() + size_of::<Entry>() + size_of_val(&*entry.events);
+        *bytes += entry_bytes;
         entries.push(entry);
+        self.backlog.received(entry_bytes);
+        if self.backlog.is_too_large_after(number) {
+            return Err(Error::Source(format!(
+                "the watch was cancelled at revision {number}, because it is so far behind that \
+                 catching up would stall etcd's writes"
+            )));
+        }
         if *bytes < SEGMENT_BYTES && (*bytes as u64) < self.room {
             return Ok(());
         }

@@ -1,7 +1,8 @@
 //! Records every revision of a cluster.
 //!
 //! A watch that lags stalls etcd's writes. So the watch never waits for the store: it is cancelled
-//! when the queue is full, and resumed from the last stored revision unless that is far behind.
+//! when the queue is full, and resumed from the last stored revision unless that is far behind
+//! (see `backlog`).
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -111,7 +112,9 @@ impl Recorder<'_> {
         let pending = Pending::new(self.first_segment(position, after));
         let (queue, queued) = mpsc::channel(QUEUE);
         let receive = async move {
-            let mut open = Open { pending, queue, clock: self.clock, opened_at: current, room };
+            let backlog = &recorded.backlog;
+            let mut open =
+                Open { pending, queue, backlog, clock: self.clock, opened_at: current, room };
             let Err(error) = tokio::select! {
                 ended = open.receive(etcd, &mut changes, self.state, interval) => ended,
                 ended = self.probe(etcd, recorded, highest) => ended,
@@ -147,7 +150,9 @@ impl Recorder<'_> {
     ) -> Result<Infallible, Error> {
         while recorded.highest() == highest {
             sleep(PROBE_INTERVAL).await;
-            self.state.set_database(etcd.status(CALL_TIMEOUT).await?.db_size);
+            let status = etcd.status(CALL_TIMEOUT).await?;
+            self.state.set_database(status.db_size);
+            recorded.backlog.set_current(status.revision);
         }
         Err(Error::Source("another writer has begun a new history here".into()))
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use etcd_operator_types::{ClusterId, Timestamp};
 use futures::future::{BoxFuture, join_all};
 
+use super::backlog::Backlog;
 use super::listing::offset;
 use super::notice::Notice;
 use super::segment::Segment;
@@ -109,6 +110,7 @@ pub(super) struct Recorded {
     pub(super) cluster_id: ClusterId,
     pub(super) lineage: ClusterLineage,
     pub(super) family: String,
+    pub(super) backlog: Backlog,
     history: AtomicU32,
     /// The highest number that a history of the lineage is known to have.
     highest: AtomicU32,
@@ -118,7 +120,14 @@ impl Recorded {
     pub(super) fn new(request: &Request, cluster_id: ClusterId, history: u32) -> Self {
         let lineage = request.cluster_lineage(cluster_id);
         let family = family(&request.backup, &lineage, &request.recipients);
-        Self { cluster_id, lineage, family, history: history.into(), highest: history.into() }
+        Self {
+            cluster_id,
+            lineage,
+            family,
+            backlog: Backlog::default(),
+            history: history.into(),
+            highest: history.into(),
+        }
     }
 
     pub(super) fn history(&self) -> u32 {

@@ -41,9 +41,6 @@ use crate::error::Error;
 use crate::request::Request;
 use crate::store::Store;
 
-/// The most revisions that a watch catches up on. From further behind, a new snapshot costs etcd
-/// less.
-const LONGEST_CATCH_UP: i64 = 20_000;
 /// The revision of a new etcd. It has no event, and every history starts with it.
 const EMPTY: i64 = 1;
 /// How long a watch that starts afresh waits for etcd to send its last revisions again. A revision
@@ -183,11 +180,13 @@ impl Recorder<'_> {
         }
         // This is read after the listing, so it can be behind the store only if etcd has gone back.
         let (_, current) = etcd.revision(CALL_TIMEOUT).await?;
+        recorded.backlog.set_current(current);
         let end = stored.revision.max(position.revision);
         let mut found = Comparison { stored, current, divergence: None, continuation: None };
         if current < end {
             found.divergence = Some(end);
-        } else if position.is_worth_comparing(current)
+        } else if position.has_known_tail()
+            && !recorded.backlog.is_too_large_after(position.revision)
             && let Some(replay) = replay(etcd, position.revision, CALL_TIMEOUT).await?
         {
             match replay.relation_to(position) {
@@ -359,9 +358,8 @@ impl Position {
         Ok(())
     }
 
-    fn is_worth_comparing(&self, current: i64) -> bool {
-        let is_known = self.revision == EMPTY || !self.tail.digests.is_empty();
-        is_known && current - self.revision <= LONGEST_CATCH_UP
+    fn has_known_tail(&self) -> bool {
+        self.revision == EMPTY || !self.tail.digests.is_empty()
     }
 }
 
