@@ -185,8 +185,8 @@ mod tests {
 
     fn copy(node: &str, reason: &str, windows: &[(i64, i64)]) -> Value {
         let now = clock::now().to_string();
-        // A window that ends in this very millisecond would count as still growing.
-        let ended = Timestamp::from_millis(clock::now().as_millis() - 60_000).to_string();
+        // The clock of a node may be ahead. That must not make an ended window a growing one.
+        let ended = Timestamp::from_millis(clock::now().as_millis() + 60_000).to_string();
         let window = |&(first, last): &(i64, i64)| json!({"from": ended, "until": ended, "firstRevision": first, "lastRevision": last});
         json!({
             "name": "default", "node": node, "path": "/b", "time": now, "reason": reason,

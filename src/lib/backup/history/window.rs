@@ -76,11 +76,13 @@ pub fn check_reported(
 ) -> Result<(), Error> {
     let mut all = Vec::new();
     for copy in copies {
+        let growing = copy.windows.last().filter(|_| copy.is_current(now));
         all.extend(copy.windows.iter().zip(copy.times(now)).map(|(window, (from, until))| {
+            let is_growing = growing == Some(window);
             let last = match moment {
                 // A report may be minutes old. A window that is still growing may have reached the
                 // revision since, so assume that it has.
-                Moment::Revision(revision) if until >= now => revision.max(window.last_revision),
+                Moment::Revision(revision) if is_growing => revision.max(window.last_revision),
                 _ => window.last_revision,
             };
             Window { tag: String::new(), first: window.first_revision, last, from, until }
