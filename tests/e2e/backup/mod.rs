@@ -3,3 +3,4 @@
 mod external;
 mod restore;
 mod scheduled;
+mod suspend;
