@@ -10,7 +10,7 @@ use etcd_operator_test_etcd::temp_dir;
 use etcd_operator_types::Timestamp;
 
 use super::commands::{snapshot, text};
-use super::harness::{State, assert_serves, runtime};
+use super::harness::{State, assert_serves, put_megabytes, runtime};
 use super::restores::{Scene, Storage};
 use crate::backup::common::{FakeEtcd, request};
 use crate::doctor::harness::{Cluster, Member};
@@ -165,6 +165,38 @@ fn a_clones_snapshot_raises_the_question_and_the_recorder_stays_in_its_history()
     );
     snapshot(&["verify", scene.dir()], 0, "");
     assert_gets(scene.dir(), &[], &real);
+}
+
+#[test]
+#[ignore = "needs etcd; soak; heavy"]
+fn a_recorder_that_is_outrun_does_not_move_into_a_clones_history() {
+    let mut scene = Scene::start(Storage::Plain);
+    scene.put("real", 20, "value");
+    scene.until_recorded();
+    let clone = clone_of(&scene, &[]);
+    let cloned = put(&clone.members[0], "clone", 3);
+    snapshot(&["save", scene.dir(), "--endpoint", &clone.members[0].url], 0, "");
+    let until_own_history_has = |scene: &Scene, revision| {
+        wait_for(
+            "the recorder",
+            || scene.log(),
+            || {
+                let ends = scene.history.catalog().ends();
+                ends.iter().find(|end| end.history == 0 && end.revision == revision).map(drop)
+            },
+        );
+    };
+    scene.cluster.members[0].stop();
+    scene.cluster.start_all();
+    until_own_history_has(&scene, scene.put("later", 5, "value").revision);
+
+    // The clone's history is the newest, and the recorder's own now ends far behind etcd.
+    scene.while_recorder_is_paused(|| put_megabytes(scene.member(), 400));
+    let real = scene.put("last", 5, "value");
+    until_own_history_has(&scene, real.revision);
+    assert!(scene.log().contains("are not recorded"), "{}", scene.log());
+    let [_, other] = &candidates(scene.dir())[..] else { panic!("there are not two candidates") };
+    assert_gets(scene.dir(), &["--history", other], &cloned);
 }
 
 #[test]

@@ -19,6 +19,12 @@ impl Recorder {
         kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
         assert!(self.0.wait().unwrap().success());
     }
+
+    pub fn while_paused(&self, act: impl FnOnce()) {
+        kill_process(Pid::from_child(&self.0), Signal::STOP).unwrap();
+        act();
+        kill_process(Pid::from_child(&self.0), Signal::CONT).unwrap();
+    }
 }
 
 impl Drop for Recorder {

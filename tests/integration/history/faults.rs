@@ -12,7 +12,7 @@ use etcd_operator_types::Timestamp;
 use rustix::thread::{CapabilitySet, CapabilitySets, capabilities, set_capabilities};
 
 use super::ambiguous::assert_gets;
-use super::harness::{DAY, Disk, History, SHORT_WINDOW, State, Writes, now};
+use super::harness::{DAY, Disk, History, SHORT_WINDOW, State, Writes, now, put_megabytes};
 use crate::doctor::harness::{Cluster, operator, text};
 use crate::keeper::common::{etcd_bin, wait_for};
 
@@ -131,11 +131,7 @@ fn a_burst_is_caught_up_with_and_a_large_backlog_is_skipped_for_a_new_snapshot()
     let (cluster, history) = (Cluster::start(1, &[]), History::new());
     let member = &cluster.members[0];
     let write_megabytes = |count| {
-        member.call(async |etcd| {
-            for _ in 0..count {
-                etcd.put("/large", vec![7; 1 << 20], None).await.unwrap();
-            }
-        });
+        put_megabytes(member, count);
         Writes::new().make(member, 200)
     };
     let recording = history.record(&cluster);

@@ -242,6 +242,15 @@ impl State {
     }
 }
 
+/// Overwrites one key with a value of 1 MiB, so many times.
+pub fn put_megabytes(member: &Member, count: usize) {
+    member.call(async |etcd| {
+        for _ in 0..count {
+            etcd.put("/large", vec![7; 1 << 20], None).await.unwrap();
+        }
+    });
+}
+
 /// Writes that depend only on `TEST_SEED`.
 pub struct Writes(u64);
 

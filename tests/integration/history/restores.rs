@@ -82,11 +82,22 @@ impl Scene {
         self.recorder = Some(recorder);
     }
 
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.member().root.join("recorder.log")).unwrap()
+    }
+
+    pub fn while_recorder_is_paused(&self, act: impl FnOnce()) {
+        self.recorder.as_ref().unwrap().while_paused(act);
+    }
+
     pub fn until_recorded(&self) {
         let revision = State::of(self.member(), 0).revision;
-        let log = || fs::read_to_string(self.member().root.join("recorder.log")).unwrap();
         let newest = || self.history.catalog().windows().pop();
-        wait_for("the recorder", log, || newest().filter(|window| window.last == revision));
+        wait_for(
+            "the recorder",
+            || self.log(),
+            || newest().filter(|window| window.last == revision),
+        );
     }
 
     pub fn stop_recorder(&mut self) {

@@ -24,11 +24,18 @@ pub(super) struct Backlog {
     current: AtomicI64,
     sampled_revisions: AtomicI64,
     sampled_bytes: AtomicI64,
+    /// The last revision at which the recorder has given up catching up, or 0. If the store fails,
+    /// the recorder returns to an earlier revision, and must not read the same backlog again.
+    outrun_at: AtomicI64,
 }
 
 impl Backlog {
     pub(super) fn set_current(&self, revision: i64) {
         self.current.store(revision, Relaxed);
+        // etcd has gone back, so the backlog is gone.
+        if revision < self.outrun_at.load(Relaxed) {
+            self.outrun_at.store(0, Relaxed);
+        }
     }
 
     /// Notes that a revision of this size has arrived.
@@ -43,13 +50,25 @@ impl Backlog {
         self.sampled_bytes.store(0, Relaxed);
     }
 
-    /// Whether the revisions after this one are too many or too large to catch up on.
-    pub(super) fn is_too_large_after(&self, revision: i64) -> bool {
+    /// Decides whether to skip the revisions after this one, because they are too many or too large.
+    pub(super) fn skips_after(&self, revision: i64) -> bool {
         let revisions = self.current.load(Relaxed) - revision;
         let sampled_bytes = self.sampled_bytes.load(Relaxed);
         let mean_bytes = sampled_bytes / self.sampled_revisions.load(Relaxed).max(1);
-        revisions > MOST_REVISIONS
-            || sampled_bytes >= SAMPLE_BYTES && revisions.saturating_mul(mean_bytes) > MOST_BYTES
+        if sampled_bytes >= SAMPLE_BYTES && revisions.saturating_mul(mean_bytes) > MOST_BYTES {
+            self.give_up_at(revision);
+        }
+        revisions > MOST_REVISIONS || self.was_outrun_after(revision)
+    }
+
+    pub(super) fn give_up_at(&self, revision: i64) {
+        self.outrun_at.fetch_max(revision, Relaxed);
+    }
+
+    /// Whether a watch has shown that etcd went on from this revision faster than the recorder. The
+    /// number of revisions alone does not show that, because a restore may raise it too.
+    pub(super) fn was_outrun_after(&self, revision: i64) -> bool {
+        (1..=self.outrun_at.load(Relaxed)).contains(&revision)
     }
 }
 
@@ -68,21 +87,31 @@ mod tests {
     #[test]
     fn small_revisions_are_limited_by_their_number() {
         let backlog = after_receiving(70_000, 1_000);
-        assert!(!backlog.is_too_large_after(80_000));
-        assert!(backlog.is_too_large_after(79_999));
+        assert!(!backlog.skips_after(80_000));
+        assert!(backlog.skips_after(79_999) && !backlog.was_outrun_after(79_999));
     }
 
     #[test]
     fn large_revisions_are_limited_by_their_bytes_until_the_recorder_has_caught_up() {
         let backlog = after_receiving(2_000, 50_000);
-        assert!(!backlog.is_too_large_after(98_000));
-        assert!(backlog.is_too_large_after(97_000));
+        assert!(!backlog.skips_after(98_000));
+        assert!(backlog.skips_after(97_000));
         backlog.caught_up();
-        assert!(!backlog.is_too_large_after(97_000));
+        assert!(!backlog.skips_after(97_001));
+    }
+
+    #[test]
+    fn a_skipped_backlog_stays_skipped_until_etcd_goes_back() {
+        let backlog = after_receiving(2_000, 50_000);
+        assert!(backlog.skips_after(97_000));
+        backlog.caught_up();
+        assert!(backlog.skips_after(96_900) && backlog.was_outrun_after(96_900));
+        backlog.set_current(96_950);
+        assert!(!backlog.skips_after(96_900));
     }
 
     #[test]
     fn a_few_large_objects_say_nothing_about_the_rest() {
-        assert!(!after_receiving(40, 1 << 20).is_too_large_after(90_000));
+        assert!(!after_receiving(40, 1 << 20).skips_after(90_000));
     }
 }

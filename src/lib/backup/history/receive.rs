@@ -119,7 +119,8 @@ impl Open<'_> {
         *bytes += entry_bytes;
         entries.push(entry);
         self.backlog.received(entry_bytes);
-        if self.backlog.is_too_large_after(number) {
+        if self.backlog.skips_after(number) {
+            self.backlog.give_up_at(number);
             return Err(Error::Source(format!(
                 "the watch was cancelled at revision {number}, because it is so far behind that \
                  catching up would stall etcd's writes"

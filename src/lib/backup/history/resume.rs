@@ -117,7 +117,9 @@ impl Recorder<'_> {
             let mut kept = own.clone();
             let of_own =
                 self.compare(etcd, recorded, Wanted::Only(own.history()), &mut kept).await?;
-            if of_own.continuation.is_some() {
+            // A recorder that was outrun cannot compare, but has just seen etcd continue its history.
+            let was_outrun = recorded.backlog.was_outrun_after(kept.revision);
+            if of_own.continuation.is_some() || was_outrun && of_own.divergence.is_none() {
                 *position = kept;
                 found = of_own;
             }
@@ -186,7 +188,7 @@ impl Recorder<'_> {
         if current < end {
             found.divergence = Some(end);
         } else if position.has_known_tail()
-            && !recorded.backlog.is_too_large_after(position.revision)
+            && !recorded.backlog.skips_after(position.revision)
             && let Some(replay) = replay(etcd, position.revision, CALL_TIMEOUT).await?
         {
             match replay.relation_to(position) {
