@@ -20,8 +20,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const SERVING_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// The last step of every recovery.
-pub(crate) const START_OTHER_NODES: &str = "Start the other nodes, but only while they can reach \
-    this one. The controller adds new members on them, up to the size of the EtcdCluster.";
+pub(crate) const START_OTHER_NODES: &str = "Before you start the other nodes, check that they can \
+    reach this node. If two of them cannot, they may form a second cluster with the old data (split \
+    brain). The controller adds new members on those nodes, up to the size of the EtcdCluster.";
 
 /// Follows a recovery until etcd serves, or the node is retired. The request of a recovery that has
 /// failed is removed, unless it was for the member's data: the next command then tries other sources.

@@ -68,7 +68,7 @@ fn the_last_member_is_rebuilt_only_after_a_yes() {
     fs::write(pods.join("kube-apiserver.yaml"), of_other_etcd.to_string()).unwrap();
     let output = answer(spawn(&nodes[0], &[]), "y\n").unwrap();
     assert!(output.contains("Found no API server of this cluster"), "{output}");
-    assert!(output.contains("Start the other nodes"), "{output}");
+    assert!(output.contains("Before you start the other nodes"), "{output}");
     assert_eq!(count_keys(&bed, &nodes[0]), 21);
 }
 
