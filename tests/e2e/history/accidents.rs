@@ -300,7 +300,10 @@ fn a_claim_in_use_an_overwritten_object_and_the_controller_itself_come_back() {
     let output =
         plugin(&fixture, "undelete deploy --all -A --yes", 0, &["deployment.apps/etcd-operator"]);
     assert!(!output.contains("own history"));
-    assert_eq!(run(&fixture, "get deployments -A -o name"), deployments);
+    // The quorum guards belong to the EtcdCluster, so the controller creates them once it runs again.
+    fixture.until("all Deployments are back", LIMIT, || {
+        run(&fixture, "get deployments -A -o name") == deployments
+    });
     until_recorded(&fixture, "default", 1);
 
     a_namespace_that_its_own_api_service_holds_comes_back_without_a_pod_network(&fixture);
