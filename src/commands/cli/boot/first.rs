@@ -228,6 +228,7 @@ fn report_files(args: &BootArgs, relay: &NodeRelay<'_>, files: &[NewFile], etcd:
 fn report_next_steps(relay: &NodeRelay<'_>, config: &Config, client_pki: &Path) -> Result<()> {
     say!("Next:\n  kubeadm init --config {} --upload-certs", boot::KUBEADM_CONFIG);
     say!("  etcd-operator pivot --image IMAGE --size 1");
+    say!("Ignore kubeadm's warning {VERSION_CHECK}: the relay starts later, with the kubelet.");
     say!("`kubeadm reset` removes boot etcd, so run `etcd-operator boot` again after a reset.");
     say!(
         "With --config, kubeadm refuses flags such as --apiserver-bind-port and --pod-network-cidr. \
@@ -235,7 +236,7 @@ fn report_next_steps(relay: &NodeRelay<'_>, config: &Config, client_pki: &Path) 
     );
     if !config.ignores_all_checks() {
         say!(
-            "That file ignores kubeadm's check {VERSION_CHECK}, so kubeadm refuses \
+            "The file for --config already names a check to ignore, so kubeadm refuses \
              --ignore-preflight-errors=all. Name the checks instead, or use --skip-phases=preflight."
         );
     }

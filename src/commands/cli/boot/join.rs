@@ -74,8 +74,8 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
 fn report(manifest: &Path, image: &str, earlier_image: Option<&str>, client_pki: &Path) {
     say!("Wrote {} and the relay's files.", manifest.display());
     say!(
-        "The relay's image is {image}. If this node cannot get that image, the join waits: run this \
-         command again with the --etcd-repository and --etcd-version that `pivot` has printed."
+        "The relay's image is {image}. If this node cannot get that image, the join waits. In that \
+         case, run this command again with the right --etcd-repository or --etcd-version."
     );
     // A kubelet that has not reached its API server does not replace a static pod.
     if let Some(earlier) = earlier_image.filter(|earlier| *earlier != image) {
