@@ -44,7 +44,8 @@ fn the_past_is_read_from_a_bucket_also_without_the_controller() {
     plugin(&fixture, &at, 0, &["colour: blue"]);
 
     plugin(&fixture, "undelete cm/web --from once", 1, &["encrypted"]);
-    plugin(&fixture, "undelete cm/web --from once:x.db", 1, &["x.db is not named"]);
+    let missing = plugin(&fixture, "undelete cm/web --from once:x.db", 1, &["single/x.db", "404"]);
+    assert!(!missing.contains("age1"), "the pod's public key is no part of the error");
     plugin(&fixture, "undelete cm/web --from nightly", 1, &["neither an EtcdBackup"]);
     run(&fixture, &format!("delete secret etcd-backup -n {NAMESPACE}"));
     plugin(&fixture, "undelete cm/web --from once", 1, &["Secret etcd-backup not found"]);

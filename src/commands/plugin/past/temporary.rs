@@ -30,6 +30,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(900);
 /// The path of the readiness check. It leaves out the informers, which never sync if one Secret is
 /// encrypted with a key that was retired.
 const READY: &str = "/readyz?exclude=informer-sync";
+/// How the line starts in which the first container prints its public key.
+const PUBLIC_KEY_PREFIX: &str = "age1";
 const READING: &str = "the history is being read";
 /// How long a pod may be pending before its Events are read.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -219,6 +221,8 @@ impl<'a> Temporary<'a> {
             && (end.exit_code != 0 || name != pod::PREPARE)
         {
             let log = self.log(name, 5).await.unwrap_or_default();
+            let messages = log.lines().filter(|line| !line.starts_with(PUBLIC_KEY_PREFIX));
+            let log = Vec::from_iter(messages).join("\n");
             let reason = end.reason.as_deref().unwrap_or_default();
             return Err(failed(match log.trim().strip_prefix("etcd-operator: ") {
                 Some(explanation) => explanation.to_owned(),
