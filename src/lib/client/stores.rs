@@ -131,6 +131,8 @@ pub async fn read_secret(
     let name = name.to_owned();
     secret.map_err(|error| match error {
         kube::Error::Api(status) if status.code == 404 => StoreError::SecretMissing { field, name },
+        // No Secret has a name such as `kube-system/etcd-backup`, so a retry would not help.
+        kube::Error::BuildRequest(_) => StoreError::SecretMissing { field, name },
         kube::Error::Api(status) if status.code == 403 => {
             StoreError::SecretForbidden { field, name }
         }

@@ -113,6 +113,12 @@ pub enum CaError {
          Secret, or omit the field to have a CA generated"
     )]
     OfDatastore(String),
+    #[error(
+        "spec.TLS.ca.secretName: {0:?} is not a valid name, and the field cannot be changed; if \
+         this EtcdCluster has no members yet, delete it and re-create it with only the name of a \
+         Secret in its namespace"
+    )]
+    InvalidName(String),
     #[error("the controller is not allowed to read Secret {secret}: {remedy} ({detail})")]
     Forbidden { secret: String, remedy: String, detail: String },
     #[error(

@@ -132,6 +132,30 @@ fn an_object_that_cannot_be_read_affects_only_itself() {
 }
 
 #[test]
+#[ignore = "needs etcd and Kubernetes; soak"]
+fn a_name_with_a_namespace_is_reported_in_the_status() {
+    let cluster = with_crds();
+    let mut own = datastore();
+    own["spec"]["TLS"] = json!({"ca": {"secretName": "kube-system/etcd-ca"}});
+    cluster.create(&own);
+    let backup = json!({"clusterName": "kube-system/kube-etcd"});
+    cluster.create(&object("EtcdBackup", "kube-system/nightly", backup));
+    let restore = json!({
+        "etcdCluster": {"name": "kube-system/kube-etcd"},
+        "node": {"backupName": "kube-system/nightly"},
+    });
+    cluster.create(&object("EtcdRestore", "kube-system/undo", restore));
+
+    let _controller = Controller::start(&cluster);
+    wait_for_reason(&cluster, "-n kube-system etcd kube-etcd", "CaSecretUnusable");
+    wait_for_reason(&cluster, "-n kube-system etcdbackup nightly", "ClusterNotFound");
+    wait_for_reason(&cluster, "-n kube-system etcdrestore undo", "ClusterNotReady");
+    let message = "kubectl get -n kube-system etcd kube-etcd -o jsonpath='{.status.message}'";
+    let message = cluster.run(message).ok();
+    assert!(message.contains(r#"spec.TLS.ca.secretName: "kube-system/etcd-ca""#), "{message}");
+}
+
+#[test]
 #[ignore = "needs etcd, Kubernetes and openssl; soak"]
 fn a_crlf_ca_is_used_a_corrected_schedule_applies_and_messages_are_escaped() {
     let cluster = with_crds();

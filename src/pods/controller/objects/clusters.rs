@@ -6,6 +6,7 @@ use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams, PostParams};
 use serde_json::json;
 
+use super::find_named;
 use crate::context::Context;
 use crate::error::{Result, api_error};
 
@@ -17,7 +18,7 @@ pub(crate) async fn get(context: &Context, name: &str) -> Result<EtcdCluster> {
 }
 
 pub(crate) async fn find(context: &Context, name: &str) -> Result<Option<EtcdCluster>> {
-    context.clusters().get_opt(name).await.map_err(api_error("reading the EtcdCluster"))
+    find_named(&context.clusters(), name).await.map_err(api_error("reading the EtcdCluster"))
 }
 
 /// Writes the object's status, and returns the object as stored.

@@ -24,6 +24,18 @@ where
     list::readable(api, &ListParams::default(), list::log_skipped).await.map_err(api_error(what))
 }
 
+/// Reads the object that a spec names. No object has a name such as `kube-system/nightly`, for
+/// which the client builds no request. A retry would fail again, and the user would see no status.
+pub(crate) async fn find_named<K>(api: &Api<K>, name: &str) -> kube::Result<Option<K>>
+where
+    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+{
+    match api.get_opt(name).await {
+        Err(kube::Error::BuildRequest(_)) => Ok(None),
+        found => found,
+    }
+}
+
 /// Whether an object was created for this cluster, and does not merely have the expected name.
 pub(crate) fn belongs_to(object: &impl kube::Resource, cluster: &str) -> bool {
     let labels = object.meta().labels.as_ref();

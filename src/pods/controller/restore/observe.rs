@@ -21,7 +21,7 @@ use super::status;
 use crate::context::Context;
 use crate::error::{Result, api_error};
 use crate::mode;
-use crate::objects::Request;
+use crate::objects::{Request, find_named};
 use crate::stores::{self, StoreError};
 use etcd_operator_api::restore::restore_id;
 
@@ -54,7 +54,7 @@ pub(super) async fn ambiguity_on_nodes(
     let Some(name) = name.filter(|name| !name.is_empty() && restore.spec.to.is_none()) else {
         return Ok(None);
     };
-    let backup = context.api::<EtcdBackup>().get_opt(name).await;
+    let backup = find_named(&context.api::<EtcdBackup>(), name).await;
     let backup = backup.map_err(api_error("reading an EtcdBackup"))?;
     let scheduled = backup.filter(|backup| backup.spec.continuous.is_none());
     Ok(scheduled.and_then(|backup| backup.ambiguity().map(str::to_owned)))
@@ -69,7 +69,7 @@ pub(super) async fn locations_on_nodes(
     if spec.backup_name.is_empty() {
         return Ok(vec![Location { node: NodeName(spec.node_name), path: spec.path }]);
     }
-    let backup = context.api::<EtcdBackup>().get_opt(&spec.backup_name).await;
+    let backup = find_named(&context.api::<EtcdBackup>(), &spec.backup_name).await;
     let backup = backup.map_err(api_error("reading an EtcdBackup"))?;
     let mut status = backup.and_then(|backup| backup.status).unwrap_or_default();
     if restore.spec.to.is_some() || !status.recordings.is_empty() {

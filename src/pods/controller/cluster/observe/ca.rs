@@ -55,6 +55,7 @@ impl Subject<'_> {
                     Err(kube::Error::Api(status)) if status.code == 403 => {
                         Err(self.forbidden(status.message))
                     }
+                    Err(kube::Error::BuildRequest(_)) => Err(CaError::InvalidName(name)),
                     Err(error) => return Err(api_error("reading the CA's Secret")(error)),
                 }
             }
