@@ -18,8 +18,8 @@ pub(crate) fn read() -> Result<Kubeconfig, KubeconfigError> {
         .try_fold(Kubeconfig::default(), |merged, path| merged.merge(Kubeconfig::read_from(path)?))
 }
 
-/// Builds the configuration, and chooses the proxy as kubectl does. kube itself compares
-/// `NO_PROXY` with the proxy's address, and so uses `HTTPS_PROXY` for every server.
+/// Builds the configuration, and chooses the proxy as kubectl does. kube itself differs in two
+/// ways: `NO_PROXY` turns off the kubeconfig's `proxy-url`, and `HTTPS_PROXY` applies to loopback.
 pub(crate) async fn config(
     kubeconfig: Kubeconfig,
     options: &KubeConfigOptions,
@@ -28,17 +28,19 @@ pub(crate) async fn config(
     let context = kubeconfig.contexts.iter().find(|named| Some(&named.name) == context_name);
     let cluster_name =
         options.cluster.as_ref().or_else(|| Some(&context?.context.as_ref()?.cluster));
-    let has_own_proxy = kubeconfig
+    let own_proxy = kubeconfig
         .clusters
         .iter()
         .find(|named| Some(&named.name) == cluster_name)
-        .and_then(|named| named.cluster.as_ref()?.proxy_url.as_ref())
-        .is_some_and(|url| !url.is_empty());
+        .and_then(|named| named.cluster.as_ref()?.proxy_url.clone())
+        .filter(|url| !url.is_empty());
 
     let mut config = Config::from_custom_kubeconfig(kubeconfig, options).await?;
     let is_exempt = config.cluster_url.host().is_some_and(is_loopback)
         || Matcher::from_env().intercept(&config.cluster_url).is_none();
-    if is_exempt && !has_own_proxy {
+    if let Some(url) = own_proxy {
+        config.proxy_url = Some(url.parse().map_err(KubeconfigError::ParseProxyUrl)?);
+    } else if is_exempt {
         config.proxy_url = None;
     }
     Ok(config)

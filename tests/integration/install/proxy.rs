@@ -9,7 +9,7 @@ use crate::wait::wait_for;
 
 #[test]
 fn a_server_on_loopback_is_reached_through_a_proxy_only_if_the_kubeconfig_says_so() {
-    for expected in ["server", "proxy"] {
+    for (expected, no_proxy) in [("server", ""), ("proxy", ""), ("proxy", "127.0.0.1")] {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy = TcpListener::bind("127.0.0.1:0").unwrap();
         let proxy_url = format!("http://{}", proxy.local_addr().unwrap());
@@ -31,6 +31,7 @@ fn a_server_on_loopback_is_reached_through_a_proxy_only_if_the_kubeconfig_says_s
             .env_clear()
             .env("KUBECONFIG", file.path())
             .env("HTTPS_PROXY", &proxy_url)
+            .env("NO_PROXY", no_proxy)
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
@@ -42,6 +43,6 @@ fn a_server_on_loopback_is_reached_through_a_proxy_only_if_the_kubeconfig_says_s
         });
         install.kill().unwrap();
         install.wait().unwrap();
-        assert_eq!(contacted, expected);
+        assert_eq!(contacted, expected, "with NO_PROXY={no_proxy}");
     }
 }
