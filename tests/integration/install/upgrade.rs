@@ -79,15 +79,12 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     cluster.pretend_pivot(ns, "kube-etcd", "etcd-ca");
     let (agent, secret) = (cluster.get(ns, AGENT), cluster.get(ns, "secret/etcd-ca"));
 
-    let upgrade = cluster.install(&format!("--image {IMAGE}"));
-    assert!(
-        upgrade.stderr.contains("--api-server auto"),
-        "the list names no running API server: {upgrade:?}"
-    );
-    upgrade.ok();
+    cluster.install(&format!("--image {IMAGE}")).ok();
     let mut expected = agent["spec"]["template"]["spec"].clone();
     expected["containers"][0]["image"] = IMAGE.into();
     let env = expected["containers"][0]["env"].as_array_mut().unwrap();
+    let host_ip = json!({"fieldRef": {"apiVersion": "v1", "fieldPath": "status.hostIP"}});
+    env.push(json!({"name": "NODE_IP", "valueFrom": host_ip}));
     env.push(json!({"name": "MALLOC_MMAP_THRESHOLD_", "value": "131072"}));
     // The release selected only the empty value of the label.
     let any = json!({"key": "node-role.kubernetes.io/control-plane", "operator": "Exists"});
