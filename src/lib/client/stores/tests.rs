@@ -107,3 +107,19 @@ fn credentials_are_read_from_the_keys_of_v1beta2() {
         assert!(error.to_string().starts_with(&format!("{field}: Secret etcd-backup ")), "{error}");
     }
 }
+
+#[tokio::test]
+async fn a_secret_whose_name_has_a_namespace_is_missing() {
+    let api_server = tower::service_fn(|_request: http::Request<kube::client::Body>| {
+        let response = http::Response::builder().status(500).body(kube::client::Body::empty());
+        std::future::ready(response)
+    });
+    let secrets = Api::default_namespaced(kube::Client::new(api_server, "kube-system"));
+
+    let secret = read_secret(&secrets, "spec.s3.awsSecret", "kube-system/etcd-backup").await;
+
+    assert_eq!(
+        secret.unwrap_err().to_string(),
+        "spec.s3.awsSecret: Secret kube-system/etcd-backup not found in this namespace"
+    );
+}
