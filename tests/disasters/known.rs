@@ -1,5 +1,5 @@
-//! Sequences in which a release from 0.4.0 to 0.6.0 returns wrong data, loses writes without
-//! consent, or asks a needless question.
+//! Sequences in which an earlier version returns wrong data, loses writes without consent, or asks
+//! a needless question.
 
 use crate::run::Case;
 use crate::sequence::BackupDamage::{MissingManifest, MissingSnapshot};
@@ -65,6 +65,21 @@ fn managed() -> Sequence {
 /// The members' files and the backups disagree, or are damaged.
 fn recoveries() -> Vec<Named> {
     vec![
+        (
+            "a-history-begins-where-a-damaged-member-ends",
+            Sequence {
+                seed: 2_796_620_354,
+                members: 3,
+                writer: Command,
+                events: vec![
+                    SecondWriter(Nightly, Ahead),
+                    InstalledAgain,
+                    MemberDamage(1, TruncatedDatabase),
+                    Rival(Rehearsal),
+                ],
+                ..managed()
+            },
+        ),
         (
             "a-recorder-returns-to-another-history",
             Sequence {

@@ -166,9 +166,14 @@ impl Run<'_> {
     /// Whether a backup's history began with a restore, beyond all that the member is known to have. A
     /// copy of the cluster that was restored with a bump shares the member's older writes, and so
     /// seems to be ahead.
-    fn began_after_member(&self, backup: &Backup, report: &Report) -> bool {
+    async fn began_after_member(&self, backup: &Backup, end: &Path, report: &Report) -> bool {
         let stored = || Db::open(&self.files.as_ref()?.input.database).ok()?.revision().ok();
-        backup.restored_by > stored().max(report.last_shared_put)
+        if backup.restored_by <= stored().max(report.last_shared_put) {
+            return false;
+        }
+        // A damaged database hides the member's revision, and the last write may be no shared put.
+        let Some(comparison) = self.comparison(backup, end) else { return true };
+        !comparison.begins_where_member_ends().await
     }
 
     /// Adds the unreadable end of a backup as a source of its own, so that giving up its writes
@@ -232,7 +237,7 @@ impl Run<'_> {
             alone.relation.clone_from(&report.backup);
             if let Some(BackupUse::Ahead { revision }) = report.backup
                 && revised.is_none()
-                && self.began_after_member(backup, report)
+                && self.began_after_member(backup, plain, report).await
             {
                 seems_ahead = Some(revision);
             }
@@ -268,10 +273,13 @@ impl Run<'_> {
         end: &Path,
         report: &Report,
     ) -> Option<Report> {
+        self.comparison(backup, end)?.revise(report).await
+    }
+
+    fn comparison<'a>(&'a self, backup: &'a Backup, end: &'a Path) -> Option<Comparison<'a>> {
         let files = &self.files.as_ref()?.input;
         let work_dir = tempfile::tempdir_in(&self.sources.work_dir).ok()?;
-        let keys = self.offer.keys;
-        Comparison { files, backup, keys, end, work_dir: work_dir.path() }.revise(report).await
+        Some(Comparison { files, backup, keys: self.offer.keys, end, work_dir })
     }
 
     /// Adds the salvage of the member's files with a backup, if they continue that. Returns the history

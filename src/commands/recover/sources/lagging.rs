@@ -11,6 +11,7 @@ use etcd_operator_backup::Identities;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
 use etcd_operator_salvage::{BackupUse, Doubt, Input, Report, Source, salvage};
+use tempfile::TempDir;
 
 use super::backup::Backup;
 
@@ -22,7 +23,7 @@ pub(super) struct Comparison<'a> {
     /// The plain snapshot of the backup's end.
     pub(super) end: &'a Path,
     /// An empty directory.
-    pub(super) work_dir: &'a Path,
+    pub(super) work_dir: TempDir,
 }
 
 impl Comparison<'_> {
@@ -44,7 +45,7 @@ impl Comparison<'_> {
         if own_revision >= revision {
             return None;
         }
-        let earlier = self.work_dir.join("earlier.db");
+        let earlier = self.work_dir.path().join("earlier.db");
         self.backup.unpack_at(own_revision, self.keys, &earlier).await?;
         let joined = self.salvage(self.files, &earlier)?;
         let shares_puts = joined.last_shared_put.is_some();
@@ -62,6 +63,15 @@ impl Comparison<'_> {
             BackupUse::Unknown { .. } | BackupUse::Unusable { .. } => return None,
         };
         Some(Report { backup: Some(relation), ..report.clone() })
+    }
+
+    /// Whether the member's files end with the state in which the backup's window begins.
+    pub(super) async fn begins_where_member_ends(&self) -> bool {
+        let Some(start) = self.backup.first_revision() else { return false };
+        let joined = self.salvage_with_moment(start).await;
+        joined.is_some_and(|joined| {
+            joined.complete && is_continued(&joined) && joined.revision == start
+        })
     }
 
     /// Replays the log on earlier moments of the window, if the salvage with its end could not count
@@ -85,7 +95,7 @@ impl Comparison<'_> {
     }
 
     async fn salvage_with_moment(&self, revision: i64) -> Option<Report> {
-        let start = self.work_dir.join("start.db");
+        let start = self.work_dir.path().join("start.db");
         self.backup.unpack_at(revision, self.keys, &start).await?;
         let joined = self.salvage(self.files, &start);
         let _ = fs::remove_file(start);
@@ -95,7 +105,8 @@ impl Comparison<'_> {
     /// A member that was just restored to this moment has the same content, and has abandoned the
     /// rest of the window. Its log is new then, and does not have the moment's last write.
     fn may_be_restored_from(&self, moment: &Path) -> bool {
-        let log_alone = Input { database: self.work_dir.join("missing"), ..self.files.clone() };
+        let log_alone =
+            Input { database: self.work_dir.path().join("missing"), ..self.files.clone() };
         let has_log = matches!(wal::last_segment(&log_alone.wal_dir), Ok(Some(_)));
         has_log && !self.salvage(&log_alone, moment).as_ref().is_some_and(is_continued)
     }
@@ -118,7 +129,7 @@ impl Comparison<'_> {
 
     /// Salvages the files with a backup, for the report alone. The snapshot is discarded.
     fn salvage(&self, files: &Input, backup: &Path) -> Option<Report> {
-        let out = self.work_dir.join("salvage.db");
+        let out = self.work_dir.path().join("salvage.db");
         let report = salvage(files, Some(backup), &out).ok();
         let _ = fs::remove_file(out);
         report
