@@ -204,6 +204,15 @@ impl Oracle<'_> {
             let Some(moment) = step else { break };
             self.journal.count("step --to");
             match self.read(reader, &backup.address, Some(&moment)) {
+                // Only foreign clusters have that moment, so the user has not chosen one of them.
+                Outcome::Refused(answer) if answer.asks_for_history() => {
+                    let history = answer.word_after("--history ").unwrap();
+                    let flags = ["--history", history, &format!("--to={moment}")];
+                    match self.read_with(reader, &backup.address, &flags) {
+                        Outcome::Refused(answer) => step = named_moment(&answer),
+                        Outcome::State(_) | Outcome::Invented => return,
+                    }
+                }
                 Outcome::Refused(answer) => step = named_moment(&answer),
                 Outcome::State(_) | Outcome::Invented => return,
             }
