@@ -12,7 +12,7 @@ use super::catalog::Catalog;
 use super::latest::History;
 use super::moment::{Moment, local_zone};
 use super::segment::{DIRECTORY, Segment};
-use super::tag::{SeriesId, tag_of};
+use super::tag::{SeriesId, history_in, tag_of};
 use super::timeline::is_step;
 use super::window::Window;
 use crate::manifest::{ClusterLineage, MANUAL_RUN, Manifest, Name};
@@ -75,6 +75,8 @@ impl End {
 struct Trace {
     /// The series that the file belongs to. `None` if no manifest tells.
     history: Option<SeriesId>,
+    /// For a segment, the number of that series. The name tells the number even without a manifest.
+    number: Option<u32>,
     revision: i64,
     time: Timestamp,
     /// Says what is lost, if no window reaches this far.
@@ -203,7 +205,10 @@ impl Catalog {
         let Some(own) = histories.get(rank.position) else { return Vec::new() };
         let is_recorded = rank.has_rising_revisions;
         let is_newer = |trace: &Trace| {
-            let is_later = trace.time >= window.until;
+            // Two writers of one history may have different clocks, so revisions order their files.
+            let is_of_other_writer = trace.number.is_some_and(|number| own.continues_lost(number));
+            let is_later =
+                trace.time >= window.until || is_of_other_writer && trace.revision > window.last;
             // Beside a cluster that has found another's backups here, files without a manifest may
             // be all that is left of the first cluster.
             let Some(other) = &trace.history else { return is_later || own.is_newcomer() };
@@ -246,6 +251,7 @@ impl Catalog {
     fn traces_of_snapshots(&self) -> impl Iterator<Item = Trace> {
         self.unusable.iter().map(|snapshot| Trace {
             history: snapshot.manifest.as_ref().map(SeriesId::of),
+            number: None,
             revision: snapshot.manifest.as_ref().map_or(0, |manifest| manifest.revision),
             time: begun_by(&snapshot.name),
             loss: snapshot.why.clone(),
@@ -263,6 +269,7 @@ impl Catalog {
         }
         last_of_tag.into_values().map(|Segment { tag, last, until, .. }| Trace {
             history: self.series_of_tag(tag),
+            number: Some(history_in(tag)),
             revision: *last,
             time: *until,
             loss: format!(
@@ -315,7 +322,7 @@ fn is_automatic_near_end(name: &Name, window: &Window) -> bool {
 
 fn trace_of_unfinished(name: &Name) -> Trace {
     let loss = format!("{} has no manifest, so it is read only if it is named", name.data());
-    Trace { history: None, revision: 0, time: begun_by(name), loss }
+    Trace { history: None, number: None, revision: 0, time: begun_by(name), loss }
 }
 
 /// A time by which a snapshot had begun. The one in its name is rounded down.

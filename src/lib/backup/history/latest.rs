@@ -18,7 +18,7 @@ use etcd_operator_types::Timestamp;
 
 pub(super) use self::identity::{Identity, grace};
 use super::series::{Mark, Series};
-use super::tag::SeriesId;
+use super::tag::{SeriesId, short_name};
 use crate::descent::{Claim, Descent};
 use crate::manifest::Manifest;
 
@@ -167,6 +167,14 @@ impl<'a> History<'a> {
 
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.series.iter().any(|series| series.long_name == name || series.id.name() == name)
+    }
+
+    /// Whether one of its writers continues a series with this number, of which no manifest is left.
+    pub(super) fn continues_lost(&self, number: u32) -> bool {
+        let ending = format!(".{number}");
+        let descents = self.series.iter().flat_map(Series::descents);
+        let mut continued = descents.flat_map(|descent| &descent.continues);
+        continued.any(|name| short_name(name).ends_with(&ending) && !self.has_name(name))
     }
 
     pub(super) fn is_subject_of(&self, claim: &Claim) -> bool {

@@ -137,10 +137,12 @@ impl Writer<'_> {
         let is_given_up = |history: &History<'_>| history.is_superseded || self.names(history, all);
         let last = own.iter().copied().rfind(|history| !is_given_up(history));
         // A copy that was given up must not begin a history, which would replace the original. And
-        // an original returns to its history if a restored copy has begun a later one.
+        // an original returns to its history if a restored copy has begun a later one. An original
+        // that was once restored itself is known by a history that has gone on beside the copy's.
         let may_return = |history: &&History<'_>| {
             let is_after_copy = last.is_some_and(|last| last.newest.restored);
-            is_given_up(history) || is_after_copy && !self.is_restored && !history.newest.restored
+            let was_never_restored = !self.is_restored && !history.newest.restored;
+            is_given_up(history) || is_after_copy && (was_never_restored || history.is_candidate)
         };
         let earlier = own.iter().copied().rev().filter(may_return);
         last.into_iter().chain(earlier).find(|history| self.can_continue(history))

@@ -68,28 +68,32 @@ fn catalog(manifests: &[Manifest]) -> Catalog {
 fn write(store: &[Manifest], snapshots: &[Manifest]) -> Vec<Manifest> {
     let mut store = store.to_vec();
     for snapshot in snapshots {
-        let identity = Identity {
-            kubernetes: snapshot.descent.clone().and_then(|descent| descent.kubernetes_uid),
-            etcd_cluster: (!snapshot.cluster.is_empty()).then(|| snapshot.cluster_uid.clone()),
-            writers: vec![snapshot.cluster_lineage()],
-        };
-        let writer = Writer {
-            cluster: snapshot.cluster_lineage(),
-            identity,
-            revision: snapshot.revision,
-            is_restored: snapshot.restored,
-            lead: snapshot.revision / BUMP * BUMP,
-            supersedes: &snapshot.supersedes,
-            contradicted: &[],
-        };
-        let of_same_id = store.iter().filter(|other| other.cluster_id == snapshot.cluster_id);
-        let unused = of_same_id.map(|other| other.history + 1).max().unwrap_or(0);
-        let now = Mark::of(snapshot).time;
-        let (history, descent) =
-            writer.place(&catalog(&store).histories(), Number::Free { unused }, now);
-        store.push(Manifest { history, descent: Some(descent), ..snapshot.clone() });
+        store.push(place(&catalog(&store), snapshot, &[]));
     }
     store
+}
+
+/// The manifest that a writer stores for a snapshot. See [`Writer::contradicted`].
+fn place(catalog: &Catalog, snapshot: &Manifest, contradicted: &[String]) -> Manifest {
+    let identity = Identity {
+        kubernetes: snapshot.descent.clone().and_then(|descent| descent.kubernetes_uid),
+        etcd_cluster: (!snapshot.cluster.is_empty()).then(|| snapshot.cluster_uid.clone()),
+        writers: vec![snapshot.cluster_lineage()],
+    };
+    let writer = Writer {
+        cluster: snapshot.cluster_lineage(),
+        identity,
+        revision: snapshot.revision,
+        is_restored: snapshot.restored,
+        lead: snapshot.revision / BUMP * BUMP,
+        supersedes: &snapshot.supersedes,
+        contradicted,
+    };
+    let of_same_id = catalog.manifests().filter(|other| other.cluster_id == snapshot.cluster_id);
+    let unused = of_same_id.map(|other| other.history + 1).max().unwrap_or(0);
+    let now = Mark::of(snapshot).time;
+    let (history, descent) = writer.place(&catalog.histories(), Number::Free { unused }, now);
+    Manifest { history, descent: Some(descent), ..snapshot.clone() }
 }
 
 /// The last revision of each candidate, in ascending order.
@@ -401,6 +405,40 @@ fn a_second_writers_fast_clock_does_not_hide_what_the_first_records() {
     catalog.segments.insert(segment(&tag_of(&store[0]), [50, 55, 60, 140]), 1);
     catalog.sort();
     assert_eq!(candidates(&catalog), [30, 55]);
+}
+
+#[test]
+fn a_second_writers_fast_clock_does_not_hide_a_recording_whose_manifests_are_lost() {
+    let job = snapshot("a-1.0", 52, 60).manual();
+    let store = write(&[], &[snapshot("a-1.0", 50, 1), job]);
+    let loss_with_segment = |tag: &str, last_revision| {
+        let mut catalog = catalog(&store[1..]);
+        catalog.segments.insert(segment(tag, [50, last_revision, 60, 140]), 1);
+        catalog.sort();
+        catalog.unreachable()
+    };
+    let recorded = tag_of(&store[0]);
+    assert!(loss_with_segment(&recorded, 55).unwrap().contains("recorded up to revision 55"));
+    assert_eq!(loss_with_segment(&recorded, 52), None);
+    let of_other_history = tag_of(&snapshot("a-1.1", 50, 1));
+    assert_eq!(loss_with_segment(&of_other_history, 55), None);
+}
+
+#[test]
+fn a_second_writer_of_a_restored_etcd_joins_its_recording_beside_a_copy() {
+    let copy = snapshot("a-1.0", 9050, 2).marked().manual();
+    let mut store = write(&[], &[snapshot("a-1.0", 1050, 1).marked()]);
+    let recording = [SeriesId::of(&store[0]).long_name()];
+    store.push(place(&catalog(&store), &copy, &recording));
+    let mut catalog = catalog(&store);
+    catalog.segments.insert(segment(&tag_of(&store[0]), [1050, 1055, 60, 180]), 1);
+    catalog.sort();
+
+    let placed = place(&catalog, &snapshot("a-1.0", 1056, 60).marked().external("second"), &[]);
+
+    let descent = placed.descent.unwrap();
+    assert_eq!(descent.continues, recording);
+    assert_eq!(descent.replaces, []);
 }
 
 #[test]
