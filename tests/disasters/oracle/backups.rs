@@ -205,7 +205,9 @@ impl Oracle<'_> {
             self.journal.count("step --to");
             match self.read(reader, &backup.address, Some(&moment)) {
                 // Only foreign clusters have that moment, so the user has not chosen one of them.
-                Outcome::Refused(answer) if answer.asks_for_history() => {
+                Outcome::Refused(answer)
+                    if answer.asks_for_history() && backup.has_foreign_history() =>
+                {
                     let history = answer.word_after("--history ").unwrap();
                     let flags = ["--history", history, &format!("--to={moment}")];
                     match self.read_with(reader, &backup.address, &flags) {

@@ -206,7 +206,8 @@ impl Catalog {
         let is_recorded = rank.has_rising_revisions;
         let is_newer = |trace: &Trace| {
             // Two writers of one history may have different clocks, so revisions order their files.
-            let is_of_other_writer = trace.number.is_some_and(|number| own.continues_lost(number));
+            let is_of_other_writer = trace.number.is_some_and(|number| own.continues_lost(number))
+                && !may_be_claimed(trace, own);
             let is_later =
                 trace.time >= window.until || is_of_other_writer && trace.revision > window.last;
             // Beside a cluster that has found another's backups here, files without a manifest may
@@ -292,6 +293,11 @@ fn cluster_of(snapshot: &Manifest, history: &History<'_>) -> ClusterLineage {
 /// Whether a file is from before a history that began beside backups which it has not replaced.
 fn precedes_start(time: Timestamp, history: &History<'_>) -> bool {
     history.rivals_before().is_some_and(|start| time <= start)
+}
+
+/// Whether a file without a manifest fits one of the histories that this history has replaced.
+fn may_be_claimed(trace: &Trace, history: &History<'_>) -> bool {
+    history.claims.iter().any(|claim| trace.revision <= claim.revision && trace.time <= claim.time)
 }
 
 fn is_claimed(id: &SeriesId, history: &History<'_>) -> bool {

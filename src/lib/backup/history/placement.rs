@@ -142,7 +142,9 @@ impl Writer<'_> {
         let may_return = |history: &&History<'_>| {
             let is_after_copy = last.is_some_and(|last| last.newest.restored);
             let was_never_restored = !self.is_restored && !history.newest.restored;
-            is_given_up(history) || is_after_copy && (was_never_restored || history.is_candidate)
+            // A greater lead is the bump of yet another copy.
+            let has_gone_on = history.is_candidate && self.lead <= history.last.revision;
+            is_given_up(history) || is_after_copy && (was_never_restored || has_gone_on)
         };
         let earlier = own.iter().copied().rev().filter(may_return);
         last.into_iter().chain(earlier).find(|history| self.can_continue(history))

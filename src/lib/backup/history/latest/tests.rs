@@ -425,6 +425,17 @@ fn a_second_writers_fast_clock_does_not_hide_a_recording_whose_manifests_are_los
 }
 
 #[test]
+fn the_segments_of_a_replaced_history_are_no_loss_beside_a_pruned_writer() {
+    let of_job = snapshot("b-1.0", 30, 3).marked().manual();
+    let of_recorder = snapshot("b-1.0", 32, 4).marked();
+    let store = write(&[], &[snapshot("a-1.0", 50, 1).manual(), of_job, of_recorder]);
+    let mut catalog = catalog(&store[2..]);
+    catalog.segments.insert(segment(&tag_of(&store[0]), [40, 50, 30, 60]), 1);
+    catalog.sort();
+    assert_eq!(catalog.unreachable(), None);
+}
+
+#[test]
 fn a_second_writer_of_a_restored_etcd_joins_its_recording_beside_a_copy() {
     let copy = snapshot("a-1.0", 9050, 2).marked().manual();
     let mut store = write(&[], &[snapshot("a-1.0", 1050, 1).marked()]);
@@ -439,6 +450,8 @@ fn a_second_writer_of_a_restored_etcd_joins_its_recording_beside_a_copy() {
     let descent = placed.descent.unwrap();
     assert_eq!(descent.continues, recording);
     assert_eq!(descent.replaces, []);
+    let of_another_copy = place(&catalog, &snapshot("a-1.0", 9040, 60).marked(), &[]);
+    assert_ne!(of_another_copy.history, store[0].history);
 }
 
 #[test]
