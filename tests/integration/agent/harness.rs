@@ -1,6 +1,7 @@
 //! A real kube-apiserver and real etcd members on loopback. Each process is killed when its handle is
 //! dropped.
 
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -197,13 +198,18 @@ impl Bed {
 
     /// Starts an agent in a runtime of its own, so that it can be "killed" with all of its tasks.
     pub fn agent(&self) -> Agent {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(2)
-            .enable_all()
-            .build()
-            .unwrap();
-        runtime.spawn(etcd_operator_agent::run(self.agent_args()));
-        Agent(Some(runtime))
+        Agent::start(self.agent_args())
+    }
+
+    /// Starts an agent that sees no process but this test's API server. With the machine's `/proc`,
+    /// the agent would also report the API servers that other tests start and stop.
+    pub fn isolated_agent(&self) -> Agent {
+        let proc = self.path("proc");
+        std::fs::create_dir(&proc).unwrap();
+        for entry in ["net", "self", &self.api_server.pid().to_string()] {
+            symlink(Path::new("/proc").join(entry), proc.join(entry)).unwrap();
+        }
+        Agent::start(AgentArgs { proc, ..self.agent_args() })
     }
 
     /// Starts boot etcd as a single member, and writes a static pod manifest that matches it.
@@ -268,6 +274,18 @@ impl Bed {
 
 /// A running agent. Dropping it kills it.
 pub struct Agent(Option<tokio::runtime::Runtime>);
+
+impl Agent {
+    fn start(args: AgentArgs) -> Self {
+        let runtime = tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(2)
+            .enable_all()
+            .build()
+            .unwrap();
+        runtime.spawn(etcd_operator_agent::run(args));
+        Self(Some(runtime))
+    }
+}
 
 impl Drop for Agent {
     fn drop(&mut self) {

@@ -96,7 +96,7 @@ fn seat() -> Seat {
 #[ignore = "needs etcd and Kubernetes; long"]
 async fn a_seat_is_prepared_and_reported_without_further_writes() {
     let bed = Bed::up().await;
-    let _agent = bed.agent();
+    let _agent = bed.isolated_agent();
     create_member_with_preflight(&bed).await;
     let manifest = bed.path("manifests/etcd-kube-etcd.yaml");
     assert!(!manifest.exists(), "no pod before its certificates");
@@ -129,18 +129,33 @@ async fn a_seat_is_prepared_and_reported_without_further_writes() {
     eventually("the manifest is restored", || async { manifest.exists() }).await;
     assert_eq!(std::fs::read(&manifest).unwrap(), text);
 
-    // Four reconciles in a steady state write nothing.
-    let version = |member: EtcdMember| member.metadata.resource_version;
-    let before = version(bed.members().get(MEMBER).await.unwrap());
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert_eq!(
-        version(bed.members().get(MEMBER).await.unwrap()),
-        before,
-        "the status was written in a steady state"
-    );
-
+    a_steady_state_causes_no_writes(&bed).await;
     ignores_other_nodes_and_rejects_invalid_specs(&bed).await;
     a_second_agent_causes_no_flood_of_writes(&bed).await;
+}
+
+async fn a_steady_state_causes_no_writes(bed: &Bed) {
+    // The agent writes the status after the files, and reads the API server's certificate in the
+    // background. The state is steady when the status has the certificate and a new nonce.
+    bed.patch(MEMBER, json!({ "nonce": "n2" })).await;
+    let before = bed
+        .wait(MEMBER, "the new nonce and the API server's certificate", |member| {
+            member.status.as_ref().is_some_and(|status| {
+                status.observed_nonce == "n2"
+                    && status.certificates_in_use.api_server_expires_at.is_some()
+            })
+        })
+        .await;
+
+    // The agent reconciles each second, and scans the node's processes every ten seconds.
+    tokio::time::sleep(Duration::from_secs(12)).await;
+
+    let after = bed.members().get(MEMBER).await.unwrap();
+    assert_eq!(after.status, before.status, "the status has changed in a steady state");
+    assert_eq!(
+        after.metadata.resource_version, before.metadata.resource_version,
+        "the status was written in a steady state"
+    );
 }
 
 /// Each agent reports a key of its own, so each finds the other's status wrong.
