@@ -171,7 +171,8 @@ impl Run<'_> {
         if backup.restored_by <= stored().max(report.last_shared_put) {
             return false;
         }
-        // A damaged database hides the member's revision, and the last write may be no shared put.
+        // Both revisions above may be too low: a damaged database does not tell its revision, and
+        // the member's last write may be a deletion, or a put that the backup no longer has.
         let Some(comparison) = self.comparison(backup, end) else { return true };
         !comparison.begins_where_member_ends().await
     }

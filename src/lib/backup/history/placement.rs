@@ -142,7 +142,8 @@ impl Writer<'_> {
         let may_return = |history: &&History<'_>| {
             let is_after_copy = last.is_some_and(|last| last.newest.restored);
             let was_never_restored = !self.is_restored && !history.newest.restored;
-            // A greater lead is the bump of yet another copy.
+            // `lead` comes from the bumps of earlier restores, so the original's `lead` is below the
+            // revisions that the original has backed up. An etcd with a greater `lead` is a new copy.
             let has_gone_on = history.is_candidate && self.lead <= history.last.revision;
             is_given_up(history) || is_after_copy && (was_never_restored || has_gone_on)
         };
