@@ -56,6 +56,8 @@ struct Snapshot {
     manifest: PathBuf,
     /// Only the recorder's own snapshots are continued by its segments.
     is_of_recorder: bool,
+    /// The number of its series. A restarted recorder may begin the next series at the same revision.
+    series_number: u64,
     time: Timestamp,
     state: StateId,
 }
@@ -214,7 +216,8 @@ impl Snapshot {
             None => file.metadata().ok()?.modified().unwrap().try_into().unwrap(),
         };
         let state = truth.state_at(truth.history_at(time), json["revision"].as_i64()?)?;
-        Some(Self { file, manifest, is_of_recorder: started.is_some(), time, state })
+        let series_number = json["history"].as_u64().unwrap_or(0);
+        Some(Self { file, manifest, is_of_recorder: started.is_some(), series_number, time, state })
     }
 
     /// Its own state, and all that follow without a gap in the series in which it was taken.
@@ -231,6 +234,7 @@ impl Snapshot {
             .iter()
             .filter(|segment| truth.history_at(segment.time) == truth.history_at(self.time))
             .filter(|segment| segment.states.contains(&self.state))
+            .filter(|segment| segment.series_number() == self.series_number)
             .min_by_key(|segment| segment.time.duration_since(self.time).abs())
             .map(|segment| &segment.tag);
         let series = segments.iter().filter(|segment| Some(&segment.tag) == tag);
@@ -244,6 +248,11 @@ impl Snapshot {
 }
 
 impl Segment {
+    /// The number of its series follows the first 16 digits of the tag, unless that number is 0.
+    fn series_number(&self) -> u64 {
+        u64::from_str_radix(&self.tag[16..], 16).unwrap_or(0)
+    }
+
     /// The name is `TAG-AFTER-LAST-FROM-UNTIL.log.zst`, with `.age` if it is encrypted.
     fn parse(file: &Path, truth: &Truth) -> Option<Self> {
         let name = file.file_name()?.to_str()?.trim_end_matches(".age").strip_suffix(".log.zst")?;
