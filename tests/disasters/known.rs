@@ -2,7 +2,7 @@
 //! a needless question.
 
 use crate::run::Case;
-use crate::sequence::BackupDamage::{MissingManifest, MissingSnapshot};
+use crate::sequence::BackupDamage::{FlippedSnapshot, MissingManifest, MissingSnapshot};
 use crate::sequence::Clock::{Ahead, Behind, Right};
 use crate::sequence::Content::{Kubernetes, Other};
 use crate::sequence::Encryption::{Encrypted, Plain};
@@ -78,6 +78,21 @@ fn recoveries() -> Vec<Named> {
                     Rival(Rehearsal),
                 ],
                 ..managed()
+            },
+        ),
+        (
+            "only-a-second-writer-has-a-revision-of-a-damaged-recording",
+            Sequence {
+                seed: 1_721_429_780,
+                content: Kubernetes,
+                events: vec![
+                    SecondWriter(Continuous, Behind),
+                    Restore(ByHand),
+                    SecondWriter(Continuous, Behind),
+                    RecorderLeaves,
+                    BackupDamage(FlippedSnapshot),
+                ],
+                ..one()
             },
         ),
         (

@@ -152,7 +152,10 @@ impl<'a> Extraction<'a> {
             result => return result,
         };
         catalog.drop_damaged(self.store).await?;
-        match self.fold_first(catalog.detours(window, moment)).await {
+        let mut detours = catalog.detours(window, moment);
+        let of_other_writers = catalog.chains_of_other_writers(window, moment).into_iter();
+        detours.extend(of_other_writers.filter(|chain| chain.can_be_decrypted(self.store)));
+        match self.fold_first(detours).await {
             Ok(mut folded) => {
                 folded.extracted.skipped = vec![why];
                 Ok(folded)

@@ -225,6 +225,21 @@ impl Catalog {
         detours
     }
 
+    /// The chains with which the other writers of a window's history lead to the same revision.
+    pub(super) fn chains_of_other_writers(&self, window: &Window, moment: Moment) -> Vec<Chain> {
+        let revision = match moment {
+            Moment::Latest => window.last,
+            Moment::Revision(revision) => revision,
+            // The writers' clocks may differ.
+            Moment::Time(_) => return Vec::new(),
+        };
+        let histories = self.histories();
+        let Some(history) = self.history_of(window, &histories) else { return Vec::new() };
+        let mut tags = BTreeSet::from_iter(history.snapshots().map(tag_of));
+        tags.remove(&window.tag);
+        tags.iter().flat_map(|tag| self.chains_to_revision(tag, revision)).collect()
+    }
+
     /// A time is looked up again in the intact parts of the window, which `snapshot list` shows. Such
     /// a part may start at a snapshot that was taken while the segment with this time was open.
     ///
