@@ -224,6 +224,36 @@ fn a_clone_that_is_ahead_does_not_become_the_end_of_a_recording() {
     }
 }
 
+#[test]
+#[ignore = "needs etcd; long"]
+fn a_clone_of_the_last_revision_does_not_become_the_end_of_a_restored_etcds_recording() {
+    for (storage, writes_of_original) in [(Storage::Plain, 0), (Storage::Encrypted, 3)] {
+        let mut scene = Scene::start(storage);
+        scene.stop_recorder();
+        scene.restore_by_hand(&["--bump-revision=1000", "--mark-compacted"]);
+        scene.put("restored", 20, "value");
+        scene.record_until("took the snapshot");
+        // The original's own snapshot joins the recording, although the recorder lags.
+        let save =
+            |member: &Member| snapshot(&["save", scene.dir(), "--endpoint", &member.url], 0, "");
+        scene.put("real", 20, "value");
+        save(scene.member());
+        let catalog = scene.history.catalog();
+        let mut restored = catalog.backups.iter().filter(|backup| backup.manifest.restored);
+        assert!(restored.all(|backup| backup.manifest.history == 1));
+
+        scene.until_recorded();
+        scene.member().etcdctl(&["snapshot", "save", text(&scene.saved())]);
+        let clone = clone_of(&scene, &[]);
+        put(&clone.members[0], "clone", 40);
+        scene.put("unrecorded", writes_of_original, "value");
+        save(&clone.members[0]);
+
+        wait_for("the question", || scene.log(), || scene.history.catalog().ambiguity());
+        snapshot(&["get", scene.dir(), "out.db"], 1, QUESTION);
+    }
+}
+
 /// Takes a scheduled backup that keeps one snapshot. Returns the kept revisions, and its doubt.
 fn run_job(
     store: &Store,

@@ -49,6 +49,7 @@
 //! | | `source` | The calls to etcd |
 //! | | `newest` | Finds where the stored revisions end |
 //! | | `resume` | Decides whether etcd continues the stored revisions |
+//! | | `clones` | Finds the recordings of another etcd with the same cluster ID |
 //! | | `backlog` | Decides whether the recorder is too far behind to catch up |
 //! | | `receive` | Groups revisions into segments |
 //! | | `upload` | Stores the segments |
@@ -90,6 +91,7 @@ mod bundle;
 mod catalog;
 mod chain;
 mod check;
+mod clones;
 mod copies;
 mod ends;
 mod extract;
@@ -130,6 +132,7 @@ pub use budget::{Budget, Cap};
 pub use catalog::Catalog;
 pub use chain::{Chain, Extracted, Staged};
 pub use check::{Damage, check_joints};
+pub use clones::other_recordings;
 pub use copies::{Copies, unbroken_since};
 pub use ends::End;
 pub use extract::{check_late_snapshot, despite_merges, extract, extract_end, extract_intact};
@@ -141,7 +144,6 @@ pub use moment::{Moment, MomentError, local_zone};
 pub use notice::Notice;
 pub(crate) use origin::{Origin, is_restored};
 pub use recorder::{Connect, RECORDING_DELAY, Recorder};
-pub use resume::other_recordings;
 pub use segment::{Segment, verify};
 pub use source::{Changes, Source};
 pub use state::{SNAPSHOTS, SnapshotSpace, State};

@@ -16,36 +16,30 @@
 //! The recorder also begins a new history if a snapshot would, as when etcd has the data of another
 //! Kubernetes cluster (see `placement`).
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_etcd::overlap::Relation;
-use etcd_operator_types::Timestamp;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::timeout;
 
-use super::newest::{NewestHistory, Wanted, ends_after};
+use super::newest::{NewestHistory, Wanted};
 use super::notice::Notice;
-use super::origin::is_restored;
 use super::placement::Writer;
 use super::receive::next;
-use super::recorder::{Position, RECORDING_DELAY, Recorded, Recorder};
+use super::recorder::{Position, Recorded, Recorder};
 use super::segment::{Reader, Segment};
 use super::source::{Changes, Source};
 use super::tag::tag;
 use super::tail::{Detail, TAIL_LENGTH, Tail, Tails, digest};
-use super::timeline::is_step;
 use crate::encryption::note_of;
 use crate::error::Error;
-use crate::request::Request;
-use crate::store::Store;
 
 /// The revision of a new etcd. It has no event, and every history starts with it.
 const EMPTY: i64 = 1;
 /// How long a watch that starts afresh waits for etcd to send its last revisions again. A revision
 /// that `--bump-revision` has made has no event, and so never arrives.
-const BRIEF_WAIT: Duration = Duration::from_secs(1);
+pub(super) const BRIEF_WAIT: Duration = Duration::from_secs(1);
 
 /// A watch that has just been opened.
 pub(super) struct Resumed {
@@ -72,7 +66,7 @@ struct Comparison {
 }
 
 /// A watch that has sent the last revisions up to a given one.
-struct Replay {
+pub(super) struct Replay {
     changes: Changes,
     tails: Tails,
     /// The last of them that wrote a value, or 0.
@@ -257,91 +251,8 @@ impl Comparison {
     }
 }
 
-/// Finds the recordings that have etcd's cluster ID, and are of another etcd. A clone has the same ID,
-/// and its snapshot would otherwise become the end of such a recording. The result is for
-/// [`Request::other_recordings`].
-///
-/// # Errors
-/// When etcd or the store fails.
-pub async fn other_recordings(
-    etcd: &dyn Source,
-    store: &Store,
-    request: &Request,
-    now: Timestamp,
-) -> Result<Vec<String>, Error> {
-    let (cluster_id, _) = etcd.revision(CALL_TIMEOUT).await?;
-    let mut stored = NewestHistory::find(store, request, cluster_id, Wanted::NewestFrom(0)).await?;
-    stored.add_ends(store).await?;
-    let catalog = &stored.catalog;
-    let mut others = Vec::new();
-    for tag in BTreeSet::from_iter(catalog.segments.keys().map(|segment| &segment.tag)) {
-        let series = catalog.series_of_tag(tag);
-        let series = series.filter(|id| id.cluster.cluster_id == stored.id.cluster.cluster_id);
-        let longest = catalog.segments_of(tag).max_by_key(|segment| (segment.last, -segment.after));
-        if let Some((series, segment)) = series.zip(longest)
-            && contradicts(etcd, store, segment, now).await?
-        {
-            others.push(series.long_name());
-        }
-    }
-    Ok(others)
-}
-
-/// Whether a recording, which ends with the revision of this segment, is shown to be of another etcd.
-async fn contradicts(
-    etcd: &dyn Source,
-    store: &Store,
-    segment: &Segment,
-    now: Timestamp,
-) -> Result<bool, Error> {
-    let mut end = Position::at_end_of(segment);
-    // A segment that is damaged, or was just merged, has no tail to compare.
-    if let Ok(bytes) = store.get(&segment.name()).await {
-        let _ = end.read_tail(segment, &bytes);
-    }
-    let (_, current) = etcd.revision(CALL_TIMEOUT).await?;
-    if current < end.revision {
-        return Ok(true);
-    }
-    match replay(etcd, end.revision, BRIEF_WAIT).await? {
-        Some(replay) => Ok(matches!(replay.relation_to(&end), Relation::Diverged { .. })),
-        // A bump compacts all earlier revisions, but so does any compaction.
-        None if is_restored(&etcd.status(CALL_TIMEOUT).await?) => {
-            stays_behind(store, segment, current, now).await
-        }
-        None => Ok(false),
-    }
-}
-
-/// Whether a running recorder goes on storing segments that lack etcd's `current` revision. It reads
-/// its own etcd's revision for each segment, so it then records another etcd.
-async fn stays_behind(
-    store: &Store,
-    segment: &Segment,
-    current: i64,
-    now: Timestamp,
-) -> Result<bool, Error> {
-    let last_stored = async || ends_after(store, &segment.tag, segment.after).await;
-    let first = last_stored().await?.pop().filter(|last| !is_step(last.until, now));
-    let Some(first) = first else { return Ok(false) };
-    let mut last = first.clone();
-    let mut stored_at = Instant::now();
-    while last.last < current && stored_at.elapsed() < RECORDING_DELAY {
-        // The segment after `first` may have been closed before `current` was read.
-        if last.from > first.until {
-            return Ok(true);
-        }
-        sleep(BRIEF_WAIT).await;
-        if let Some(next) = last_stored().await?.pop().filter(|next| *next != last) {
-            last = next;
-            stored_at = Instant::now();
-        }
-    }
-    Ok(false)
-}
-
 impl Position {
-    fn at_end_of(segment: &Segment) -> Self {
+    pub(super) fn at_end_of(segment: &Segment) -> Self {
         Self {
             revision: segment.last,
             time: segment.until,
@@ -350,7 +261,7 @@ impl Position {
         }
     }
 
-    fn read_tail(&mut self, segment: &Segment, stored: &[u8]) -> Result<(), Error> {
+    pub(super) fn read_tail(&mut self, segment: &Segment, stored: &[u8]) -> Result<(), Error> {
         if segment.is_encrypted {
             self.tail = Tail::from_note(segment.last, &note_of(stored));
             self.detail = Detail::Outline;
@@ -366,7 +277,7 @@ impl Position {
 }
 
 impl Replay {
-    fn relation_to(&self, stored: &Position) -> Relation {
+    pub(super) fn relation_to(&self, stored: &Position) -> Relation {
         if stored.revision == EMPTY {
             return Relation::Continues;
         }
@@ -405,7 +316,11 @@ async fn watch_from_now(etcd: &dyn Source, current: i64, highest: u32) -> Result
 
 /// Reads a tail that ends with the revision `last`, or a shorter one if etcd has compacted a part.
 /// Returns `None` if etcd no longer has that revision.
-async fn replay(etcd: &dyn Source, last: i64, wait: Duration) -> Result<Option<Replay>, Error> {
+pub(super) async fn replay(
+    etcd: &dyn Source,
+    last: i64,
+    wait: Duration,
+) -> Result<Option<Replay>, Error> {
     let mut length = TAIL_LENGTH;
     while length > 0 {
         let first = (last - length).max(EMPTY) + 1;
