@@ -7,15 +7,21 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log"
 	"net/http"
 	"os"
+	"strconv"
+	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
 )
 
 var errNotFound = errors.New("not found")
 
-// apiClient calls the Kubernetes API with plain JSON, and repeats nothing.
+// mostAttempts is how often client-go, which bootkube uses, sends one request.
+const mostAttempts = 10
+
+// apiClient calls the Kubernetes API with plain JSON.
 type apiClient struct {
 	server string
 	client *http.Client
@@ -33,11 +39,29 @@ func loadTLS(name, caFile string) *tls.Config {
 	return config
 }
 
+// send repeats a request only after the status 429 with the header Retry-After, as client-go does. An API
+// server gives that response while it fills its cache of a resource, such as that of a new CRD.
+func (api apiClient) send(method, path string, body []byte) (*http.Response, error) {
+	for attempt := 1; ; attempt++ {
+		request, err := http.NewRequest(method, api.server+path, bytes.NewReader(body))
+		exitOn(err)
+		request.Header.Set("Content-Type", "application/json")
+		response, err := api.client.Do(request)
+		if err != nil || response.StatusCode != http.StatusTooManyRequests || attempt == mostAttempts {
+			return response, err
+		}
+		seconds, err := strconv.Atoi(response.Header.Get("Retry-After"))
+		if err != nil {
+			return response, nil
+		}
+		response.Body.Close()
+		log.Printf("  %s %s: the API server asks to retry after %d s", method, path, seconds)
+		time.Sleep(time.Duration(seconds) * time.Second)
+	}
+}
+
 func (api apiClient) call(method, path string, body []byte) ([]byte, error) {
-	request, err := http.NewRequest(method, api.server+path, bytes.NewReader(body))
-	exitOn(err)
-	request.Header.Set("Content-Type", "application/json")
-	response, err := api.client.Do(request)
+	response, err := api.send(method, path, body)
 	if err != nil {
 		return nil, err
 	}
