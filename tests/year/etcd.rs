@@ -111,6 +111,8 @@ pub struct Etcd {
     rewinds: Arc<Mutex<Vec<Ms>>>,
     /// Whether it has gone back without a restore.
     has_lost_data: Arc<AtomicBool>,
+    /// The time that each watch needs to send a large revision, by the revision's number.
+    sending_times: BTreeMap<i64, Ms>,
 }
 
 impl Etcd {
@@ -120,7 +122,13 @@ impl Etcd {
             restores: Arc::default(),
             rewinds: Arc::default(),
             has_lost_data: Arc::default(),
+            sending_times: BTreeMap::new(),
         }
+    }
+
+    pub fn with_large_revision(mut self, revision: i64, sending_time: Ms) -> Self {
+        self.sending_times.insert(revision, sending_time);
+        self
     }
 
     pub fn restore(&self) {
@@ -209,6 +217,9 @@ impl Source for Etcd {
                 if etcd.discarded_by(clock::elapsed()) > discarded {
                     return None;
                 }
+            }
+            if let Some(&sending_time) = etcd.sending_times.get(&number) {
+                clock::sleep(sending_time).await;
             }
             // As over a network, the recorder's other work gets its turn.
             if number % 64 == 0 {

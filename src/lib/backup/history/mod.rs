@@ -117,6 +117,7 @@ mod retain;
 mod segment;
 mod series;
 mod source;
+mod stall;
 mod state;
 mod succession;
 mod tag;

@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use super::backlog::Backlog;
 use super::segment::{Entry, Lease, Segment};
 use super::source::{Changes, Source};
+use super::stall::StallTimeout;
 use super::state::State;
 use super::timeline::is_step;
 use crate::error::{Error, FailureReason};
@@ -42,6 +43,7 @@ pub(super) struct Open<'a> {
     pub(super) pending: Pending,
     pub(super) queue: mpsc::Sender<Pending>,
     pub(super) backlog: &'a Backlog,
+    pub(super) stall_timeout: &'a StallTimeout,
     pub(super) clock: fn() -> Timestamp,
     /// etcd's revision when the watch was opened. The revisions up to this one already existed
     /// then, so they get the segment's current time, however long the catch-up takes.
@@ -86,9 +88,13 @@ impl Open<'_> {
             };
             state.confirmed(current);
             while self.pending.segment.last < current {
-                let silent = |_| Error::Source(format!("the watch of {} has stalled", etcd.url()));
-                self.add(timeout(CALL_TIMEOUT, next(changes)).await.map_err(silent)??)?;
+                let Ok(revision) = timeout(self.stall_timeout.get(), next(changes)).await else {
+                    self.stall_timeout.double();
+                    return Err(Error::Source(format!("the watch of {} has stalled", etcd.url())));
+                };
+                self.add(revision?)?;
             }
+            self.stall_timeout.reset();
             self.backlog.caught_up();
             self.advance()?;
             // Close the segment only if the queue is empty, so that a slow store gets fewer and

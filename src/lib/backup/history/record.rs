@@ -112,9 +112,15 @@ impl Recorder<'_> {
         let pending = Pending::new(self.first_segment(position, after));
         let (queue, queued) = mpsc::channel(QUEUE);
         let receive = async move {
-            let backlog = &recorded.backlog;
-            let mut open =
-                Open { pending, queue, backlog, clock: self.clock, opened_at: current, room };
+            let mut open = Open {
+                pending,
+                queue,
+                backlog: &recorded.backlog,
+                stall_timeout: &recorded.stall_timeout,
+                clock: self.clock,
+                opened_at: current,
+                room,
+            };
             let Err(error) = tokio::select! {
                 ended = open.receive(etcd, &mut changes, self.state, interval) => ended,
                 ended = self.probe(etcd, recorded, highest) => ended,

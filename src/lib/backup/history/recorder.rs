@@ -16,6 +16,7 @@ use super::listing::offset;
 use super::notice::Notice;
 use super::segment::Segment;
 use super::source::Source;
+use super::stall::StallTimeout;
 use super::state::{Role, State};
 use super::tag::{SeriesId, family, history_in, tag};
 use super::tail::{Detail, Tail};
@@ -111,6 +112,7 @@ pub(super) struct Recorded {
     pub(super) lineage: ClusterLineage,
     pub(super) family: String,
     pub(super) backlog: Backlog,
+    pub(super) stall_timeout: StallTimeout,
     history: AtomicU32,
     /// The highest number that a history of the lineage is known to have.
     highest: AtomicU32,
@@ -125,6 +127,7 @@ impl Recorded {
             lineage,
             family,
             backlog: Backlog::default(),
+            stall_timeout: StallTimeout::default(),
             history: history.into(),
             highest: history.into(),
         }

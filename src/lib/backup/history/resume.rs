@@ -183,7 +183,8 @@ impl Recorder<'_> {
             found.divergence = Some(end);
         } else if position.has_known_tail()
             && !recorded.backlog.skips_after(position.revision)
-            && let Some(replay) = replay(etcd, position.revision, CALL_TIMEOUT).await?
+            && let Some(replay) =
+                replay(etcd, position.revision, recorded.stall_timeout.get()).await?
         {
             match replay.relation_to(position) {
                 Relation::Continues => found.continuation = Some(replay),
