@@ -239,8 +239,8 @@ fn a_clone_of_the_last_revision_does_not_become_the_end_of_a_restored_etcds_reco
         scene.put("real", 20, "value");
         save(scene.member());
         let catalog = scene.history.catalog();
-        let mut restored = catalog.backups.iter().filter(|backup| backup.manifest.restored);
-        assert!(restored.all(|backup| backup.manifest.history == 1));
+        let restored = catalog.backups.iter().filter(|backup| backup.manifest.restored);
+        assert_eq!(Vec::from_iter(restored.map(|backup| backup.manifest.history)), [1, 1]);
 
         scene.until_recorded();
         scene.member().etcdctl(&["snapshot", "save", text(&scene.saved())]);

@@ -25,8 +25,8 @@ use crate::store::Store;
 enum Finding {
     /// etcd lacks the last recorded revision, or has other writes up to that revision.
     Differs,
-    /// No difference shows.
-    Matches,
+    /// etcd has the same writes, or too few writes could be compared.
+    ShowsNoDifference,
     /// etcd has compacted the last recorded revision.
     IsCompacted,
 }
@@ -69,13 +69,13 @@ async fn contradicts(
     now: Timestamp,
 ) -> Result<bool, Error> {
     let (_, revision_at_start) = etcd.revision(CALL_TIMEOUT).await?;
-    let mut last = segment.clone();
+    let mut compared = segment.clone();
     loop {
-        let awaited = match compare_with_end(etcd, store, &last).await? {
+        let awaited = match compare_with_end(etcd, store, &compared).await? {
             Finding::Differs => return Ok(true),
-            _ if last.last >= revision_at_start => return Ok(false),
+            _ if compared.last >= revision_at_start => return Ok(false),
             // A clone of the last recorded revision has the same tail. Only a later write differs.
-            Finding::Matches => last.last + 1,
+            Finding::ShowsNoDifference => compared.last + 1,
             // A bump compacts all earlier revisions, but so does any compaction.
             Finding::IsCompacted => revision_at_start,
         };
@@ -83,14 +83,14 @@ async fn contradicts(
         if !is_restored(&etcd.status(CALL_TIMEOUT).await?) {
             return Ok(false);
         }
-        if stays_behind(store, &last, awaited, now).await? {
+        if stays_behind(store, &compared, awaited, now).await? {
             return Ok(true);
         }
-        let ends = ends_after(store, &last.tag, last.after).await?;
-        let Some(later) = ends.into_iter().rfind(|end| end.last > last.last) else {
+        let ends = ends_after(store, &compared.tag, compared.after).await?;
+        let Some(later) = ends.into_iter().rfind(|end| end.last > compared.last) else {
             return Ok(false);
         };
-        last = later;
+        compared = later;
     }
 }
 
@@ -112,7 +112,7 @@ async fn compare_with_end(
     let replayed = replay(etcd, end.revision, BRIEF_WAIT).await?;
     Ok(match replayed.map(|replayed| replayed.relation_to(&end)) {
         Some(Relation::Diverged { .. }) => Finding::Differs,
-        Some(Relation::Continues | Relation::Unknown) => Finding::Matches,
+        Some(Relation::Continues | Relation::Unknown) => Finding::ShowsNoDifference,
         None => Finding::IsCompacted,
     })
 }
@@ -126,19 +126,19 @@ async fn stays_behind(
     now: Timestamp,
 ) -> Result<bool, Error> {
     let last_stored = async || ends_after(store, &segment.tag, segment.after).await;
-    let first = last_stored().await?.pop().filter(|last| !is_step(last.until, now));
+    let first = last_stored().await?.pop().filter(|stored| !is_step(stored.until, now));
     let Some(first) = first else { return Ok(false) };
-    let mut last = first.clone();
+    let mut newest = first.clone();
     let mut stored_at = Instant::now();
-    while last.last < revision && stored_at.elapsed() < RECORDING_DELAY {
+    while newest.last < revision && stored_at.elapsed() < RECORDING_DELAY {
         // A segment that began earlier may have been closed before etcd had that revision, and may
         // have waited for a slow store.
-        if last.from > first.until.max(now) {
+        if newest.from > first.until.max(now) {
             return Ok(true);
         }
         sleep(BRIEF_WAIT).await;
-        if let Some(next) = last_stored().await?.pop().filter(|next| *next != last) {
-            last = next;
+        if let Some(next) = last_stored().await?.pop().filter(|next| *next != newest) {
+            newest = next;
             stored_at = Instant::now();
         }
     }
