@@ -18,7 +18,7 @@ import (
 
 var errNotFound = errors.New("not found")
 
-// mostAttempts is how often client-go, which bootkube uses, sends one request.
+// mostAttempts is the most times that client-go, which bootkube uses, sends one request.
 const mostAttempts = 10
 
 // apiClient calls the Kubernetes API with plain JSON.
@@ -39,8 +39,8 @@ func loadTLS(name, caFile string) *tls.Config {
 	return config
 }
 
-// send repeats a request only after the status 429 with the header Retry-After, as client-go does. An API
-// server gives that response while it fills its cache of a resource, such as that of a new CRD.
+// send repeats a request after the status 429 with the header Retry-After, which every version of client-go
+// does too. An API server gives that response while it fills its cache of a resource, such as that of a new CRD.
 func (api apiClient) send(method, path string, body []byte) (*http.Response, error) {
 	for attempt := 1; ; attempt++ {
 		request, err := http.NewRequest(method, api.server+path, bytes.NewReader(body))
