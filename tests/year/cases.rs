@@ -53,20 +53,25 @@ fn a_clock_that_is_set_back_during_a_restore_causes_neither_a_question_nor_wrong
     });
 }
 
-/// etcd needs that long for one deletion of tens of thousands of keys.
+/// etcd can need many seconds to send one deletion of tens of thousands of keys.
 #[test]
-fn a_revision_that_takes_half_a_minute_to_send_is_recorded_without_a_new_snapshot() {
-    simulate(async |_| {
-        let etcd = Etcd::new(Load::Busy);
-        let large = etcd.revision_at(3 * MINUTE);
-        let etcd = etcd.with_large_revision(large, 30 * SECOND);
-        let disk = disk(LARGE, 50);
-        let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
-        clock::sleep(6 * MINUTE).await;
-        assert_current(&disk, &disk.store(), &etcd, 10 * SECOND).await;
-        assert_eq!(owner.report().snapshots, 1, "{:?}", owner.report());
-        assert_eq!(fold(&disk.store(), Moment::Revision(large)).await.unwrap(), large);
-    });
+fn a_revision_that_is_slow_to_send_is_recorded_or_followed_by_a_snapshot() {
+    for (sending_time, leaves_gap) in [(30 * SECOND, false), (2 * MINUTE, true)] {
+        simulate(async |_| {
+            let etcd = Etcd::new(Load::Busy);
+            let large = etcd.revision_at(3 * MINUTE);
+            let etcd = etcd.with_large_revision(large, sending_time);
+            let disk = disk(LARGE, 50);
+            let owner = Owner::start(&etcd, &disk, Cap::Tenth, &[]);
+            clock::sleep(6 * MINUTE).await;
+
+            let store = disk.store();
+            assert_current(&disk, &store, &etcd, 10 * SECOND).await;
+            assert_eq!(owner.report().snapshots, if leaves_gap { 2 } else { 1 });
+            assert_eq!(fold(&store, Moment::Revision(large - 1)).await.unwrap(), large - 1);
+            assert_eq!(fold(&store, Moment::Revision(large)).await.is_err(), leaves_gap);
+        });
+    }
 }
 
 #[test]

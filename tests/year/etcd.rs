@@ -200,6 +200,7 @@ impl Source for Etcd {
         let compaction = clock::elapsed() - COMPACTED_AFTER;
         let oldest = self.revision_at(compaction) + self.discarded_by(compaction) - discarded;
         let is_compacted = start < oldest.max(self.current() / 1_000_000_000 * 1_000_000_000);
+        let opened_at = self.current();
         let next = move |(etcd, number): (Self, i64)| async move {
             if is_compacted {
                 let endpoint = etcd.url().into();
@@ -217,6 +218,14 @@ impl Source for Etcd {
                 if etcd.discarded_by(clock::elapsed()) > discarded {
                     return None;
                 }
+            }
+            // etcd sends the earlier revisions of a backlog with the first of four fragments.
+            let mut in_backlog =
+                etcd.sending_times.range(start..).take_while(|(large, _)| **large <= opened_at);
+            if number == start
+                && let Some((_, sending_time)) = in_backlog.next()
+            {
+                clock::sleep(sending_time / 4).await;
             }
             if let Some(&sending_time) = etcd.sending_times.get(&number) {
                 clock::sleep(sending_time).await;

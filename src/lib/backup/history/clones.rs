@@ -27,8 +27,8 @@ enum Finding {
     Differs,
     /// etcd has the same writes, or too few writes could be compared.
     ShowsNoDifference,
-    /// etcd has compacted the last recorded revision.
-    IsCompacted,
+    /// etcd has compacted the last recorded revision, or has not sent that revision in time.
+    NotSent,
 }
 
 /// Finds the recordings that have etcd's cluster ID, and are of another etcd. A clone has the same ID,
@@ -77,7 +77,7 @@ async fn contradicts(
             // A clone of the last recorded revision has the same tail. Only a later write differs.
             Finding::ShowsNoDifference => compared.last + 1,
             // A bump compacts all earlier revisions, but so does any compaction.
-            Finding::IsCompacted => revision_at_start,
+            Finding::NotSent => revision_at_start,
         };
         // A clone starts from a restore, so only an etcd that shows a restore waits for the recorder.
         if !is_restored(&etcd.status(CALL_TIMEOUT).await?) {
@@ -113,7 +113,7 @@ async fn compare_with_end(
     Ok(match replayed.map(|replayed| replayed.relation_to(&end)) {
         Some(Relation::Diverged { .. }) => Finding::Differs,
         Some(Relation::Continues | Relation::Unknown) => Finding::ShowsNoDifference,
-        None => Finding::IsCompacted,
+        None => Finding::NotSent,
     })
 }
 

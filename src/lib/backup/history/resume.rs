@@ -316,7 +316,7 @@ async fn watch_from_now(etcd: &dyn Source, current: i64, highest: u32) -> Result
 }
 
 /// Reads a tail that ends with the revision `last`, or a shorter one if etcd has compacted a part.
-/// Returns `None` if etcd no longer has that revision.
+/// Returns `None` if etcd no longer has that revision, or sends nothing for the time `wait`.
 pub(super) async fn replay(
     etcd: &dyn Source,
     last: i64,

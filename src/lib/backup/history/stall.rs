@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 
-/// The longest timeout is about 5 min. Kubernetes compacts etcd that often, and so ends the attempts.
+/// The longest timeout is 320 s.
 const MOST_DOUBLINGS: u32 = 6;
 
-/// The time after which a silent watch counts as stalled. It outlasts a watch.
+/// The time after which a silent watch counts as stalled. The recorder keeps this value when it opens
+/// a new watch.
 #[derive(Default)]
 pub(super) struct StallTimeout {
     doublings: AtomicU32,
