@@ -22,8 +22,6 @@ use crate::{Random, simulate};
 /// 20 GB and 500 GB at the simulation's scale.
 pub const SMALL: u64 = 20_000_000;
 pub const LARGE: u64 = 500_000_000;
-/// The budget does not count manifests.
-const MANIFEST_BYTES: u64 = 1000;
 /// A recorder that has room again takes a snapshot within this time, also after a failed one.
 const RECOVERY: Ms = 4 * MINUTE;
 
@@ -211,8 +209,8 @@ impl Nodes {
         } else {
             // Shrinking may have taken the disk below the threshold, which leaves the copy some room.
             let spare = (self.total * 85 / 100).saturating_sub(others + 2 * DATABASE_BYTES);
-            let after = self.disk.content().bytes;
-            assert!(after <= (self.total / 100).max(spare / 2) + MANIFEST_BYTES, "{after} bytes");
+            let after = self.disk.content().budgeted_bytes();
+            assert!(after <= (self.total / 100).max(spare / 2), "{after} bytes");
         }
         // After a restart the report no longer says that the window was shortened.
         self.since = clock::elapsed();

@@ -92,6 +92,12 @@ impl Content {
         std::mem::replace(&mut self.peak, self.bytes)
     }
 
+    /// The bytes that count against a copy's budget, which leaves out manifests.
+    pub fn budgeted_bytes(&self) -> u64 {
+        let counted = self.objects.iter().filter(|(path, _)| path.extension() != Some("json"));
+        counted.map(|(_, bytes)| bytes.len() as u64).sum()
+    }
+
     pub fn insert(&mut self, path: Path, bytes: Bytes) {
         self.bytes += bytes.len() as u64;
         self.bytes -= self.objects.insert(path, bytes).map_or(0, |old| old.len() as u64);
