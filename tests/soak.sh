@@ -106,6 +106,8 @@ run_shard() {
     run_part 'needs ~ /a test bed/' in_lanes "$1: scenarios"
     run_part 'needs != ""' on_loopback "$1: integration"
     run_part 'binary ~ /::(model|simulation)$/' suite "$1: simulated" --profile simulation
+    # The default profile would stop the longest of these tests after 40 min.
+    run_part 'binary ~ /::year$/' suite "$1: year" --profile exhaustive
     run_part 1 suite "$1: unit"
     discard_if_changed
     transcript=/dev/null
