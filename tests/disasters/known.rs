@@ -2,7 +2,9 @@
 //! a needless question.
 
 use crate::run::Case;
-use crate::sequence::BackupDamage::{FlippedSnapshot, MissingManifest, MissingSnapshot};
+use crate::sequence::BackupDamage::{
+    FlippedSegment, FlippedSnapshot, MissingManifest, MissingSnapshot,
+};
 use crate::sequence::Clock::{Ahead, Behind, Right};
 use crate::sequence::Content::{Kubernetes, Other};
 use crate::sequence::Encryption::{Encrypted, Plain};
@@ -93,6 +95,19 @@ fn recoveries() -> Vec<Named> {
                     BackupDamage(FlippedSnapshot),
                 ],
                 ..one()
+            },
+        ),
+        (
+            "a-second-writer-has-saved-within-a-damaged-last-segment",
+            Sequence {
+                seed: 167_746_024,
+                events: vec![
+                    SecondWriter(Continuous, Ahead),
+                    BackupDamage(FlippedSegment),
+                    PurgedLogs,
+                    MemberDamage(0, MissingDatabase),
+                ],
+                ..managed()
             },
         ),
         (

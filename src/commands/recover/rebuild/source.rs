@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use etcd_operator_backup::history::{
-    Catalog, End, Extracted, Moment, extract, extract_intact, local_zone,
+    Catalog, End, Extracted, Moment, extract, extract_end, local_zone,
 };
 use etcd_operator_backup::{Address, DiskReserve, Error, Location, Manifest, Progress, Store};
 use etcd_operator_client::clock;
@@ -114,17 +114,16 @@ async fn unpack_moment(
         Ok(extracted) => {
             let window = catalog.window_of(moment, &zone)?;
             let end = ends.iter().find(|end| end.window == window);
-            (end.ok_or_else(|| failed("the moment has no snapshot"))?, extracted)
+            (end.ok_or_else(|| failed("the moment has no snapshot"))?.clone(), extracted)
         }
         Err(Error::Damaged(why)) if moment == Moment::Latest => {
-            let intact = newest_intact(chosen, &ends, &snapshot, space).await?;
+            let intact = newest_intact(chosen, &snapshot, space).await?;
             let Some(intact) = intact else { return refuse(why) };
             damage = Some(why);
             intact
         }
         Err(error) => return Err(error.into()),
     };
-    let end = extracted.intact_end.unwrap_or_else(|| end.clone());
     let revision = extracted.revision;
     verify_snapshot(&snapshot, "the backup").map_err(failed)?;
     let time = match moment {
@@ -146,15 +145,17 @@ async fn unpack_moment(
     Ok(Unpacked { snapshot, revision, time, last_written, place: Some(place), choice, warnings })
 }
 
-/// Unpacks what precedes the damage. An abandoned history is used only if `--to` names it.
-async fn newest_intact<'a>(
+/// Unpacks the newest state to which intact files lead, whichever writer has stored those files. An
+/// abandoned history is used only if `--to` names it.
+async fn newest_intact(
     store: &Store,
-    ends: &'a [End],
     out: &Path,
     space: &DiskReserve,
-) -> Result<Option<(&'a End, Extracted)>> {
-    for end in ends.iter().filter(|end| !end.is_abandoned) {
-        match extract_intact(store, end, out, space).await {
+) -> Result<Option<(End, Extracted)>> {
+    let mut intact = Catalog::of(store).await?;
+    intact.drop_damaged(store).await?;
+    for end in intact.ends().into_iter().filter(|end| !end.is_abandoned) {
+        match extract_end(store, &end, out, space).await {
             Ok(extracted) => return Ok(Some((end, extracted))),
             Err(Error::Damaged(_)) => {}
             Err(error) => return Err(error.into()),

@@ -116,8 +116,8 @@ impl Run<'_> {
         self.sources.all.iter().any(|row| row.relation.is_some() && is_own(row))
     }
 
-    /// Adds the backup alone, and with the member's files if they continue it. If nothing of it is
-    /// intact, this returns an earlier state of its directory to try instead.
+    /// Adds the backup alone, and with the member's files if they continue it. If the backup is
+    /// damaged, this returns an earlier state of its directory that may have more than the intact part.
     async fn add_backup(&mut self, backup: &Backup) -> Result<Option<Backup>, RecoverError> {
         let mut alone = self.unread(backup.address(), backup.revision);
         alone.source.time = backup.time;
@@ -160,7 +160,12 @@ impl Run<'_> {
         }
         self.sources.add(Evaluated { snapshot: Some(plain), ..alone });
         self.add_lost_parts(backup, history, revision);
-        Ok(None)
+        if Some(revision) >= backup.revision {
+            return Ok(None);
+        }
+        // Another writer may have stored a revision after the damage. That state is a source of its
+        // own, because the comparison with this recording proves nothing about another writer's file.
+        Ok(backup.previous().await.filter(|previous| previous.revision > Some(revision)))
     }
 
     /// Whether a backup's history began with a restore, beyond all that the member is known to have. A
