@@ -262,6 +262,20 @@ fn choices() -> Vec<Named> {
             },
         ),
         (
+            "a-restore-by-hand-passes-a-superseded-clone",
+            Sequence {
+                seed: 167_745_966,
+                writer: External,
+                events: vec![
+                    Rival(crate::sequence::Rival::Clone),
+                    Supersede,
+                    Restore(ByHandWithBump),
+                    Supersede,
+                ],
+                ..managed()
+            },
+        ),
+        (
             "retention-removes-the-snapshot-that-has-superseded",
             Sequence {
                 events: vec![InstalledAgain, Supersede, NightlyBackup, NightlyBackup],

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | A foreign cluster writes | Begins |
 //! | The first snapshot after a restore by hand that etcd's status does not show | Begins |
+//! | The first snapshot after a restore by hand, beside a superseded copy with the same cluster ID | Begins, because that copy may have been restored again |
 //! | The first snapshot with a cluster ID that a foreign cluster has used there | Begins |
 //! | Otherwise, the first snapshot after a restore by the operator | Ends, unless the cluster has gone on beside another installation, which may be alive too |
 //! | The same, if the backups have no UID at all and a foreign cluster has another cluster ID | Stays, because either of the two etcds may have been restored |
@@ -29,6 +30,8 @@ pub struct Doubt {
     /// The history and the cluster ID of the last snapshot of the user's cluster.
     last_saved: Option<(usize, u64)>,
     foreign_cluster_ids: BTreeSet<u64>,
+    /// The IDs of the foreign clusters that were restored from a backup of the user's cluster.
+    cluster_ids_of_copies: BTreeSet<u64>,
 }
 
 impl Doubt {
@@ -39,6 +42,10 @@ impl Doubt {
     pub fn note_foreign_write(&mut self, cluster_id: u64) {
         self.foreign_cluster_ids.insert(cluster_id);
         self.begin();
+    }
+
+    pub fn note_copy(&mut self, cluster_id: u64) {
+        self.cluster_ids_of_copies.insert(cluster_id);
     }
 
     pub fn note_other_installation(&mut self) {
@@ -91,12 +98,15 @@ impl World<'_> {
             self.journal.event(format!("  the restore {outcome} in {place:?}"));
         }
         let has_uid = self.writer != Writer::Command || self.content == Content::Kubernetes;
+        let has_superseded = !self.backup(place).supersedes.is_empty();
         let doubt = &mut self.backup_mut(place).doubt;
+        let may_be_superseded_copy =
+            is_by_hand && has_superseded && doubt.cluster_ids_of_copies.contains(&cluster_id);
         let has_unrelated_etcd =
             !has_uid && doubt.foreign_cluster_ids.iter().any(|foreign| *foreign != earlier_id);
         let has_foreign_id =
             cluster_id != earlier_id && doubt.foreign_cluster_ids.contains(&cluster_id);
-        if is_hidden || has_foreign_id {
+        if is_hidden || has_foreign_id || may_be_superseded_copy {
             doubt.begin();
         } else if !is_by_hand && !doubt.has_neighbour && !has_unrelated_etcd {
             doubt.settle();

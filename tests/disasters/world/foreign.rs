@@ -82,7 +82,9 @@ impl World<'_> {
         let etcd = self.spare.start_etcd(self.sandbox, membership, Timeouts::SoleVoter);
         let count = self.random.within(2..=24);
         self.write_foreign(&etcd.client, count);
-        self.save_foreign_snapshot(&rival.author.clone().in_copy(&self.spare, &etcd.client));
+        let author = rival.author.clone().in_copy(&self.spare, &etcd.client);
+        self.save_foreign_snapshot(&author);
+        self.backup_mut(place).doubt.note_copy(author.cluster_id);
         drop(etcd);
         fs::rename(self.spare.data_dir(), &rival.disk).unwrap();
         let ended = leave_gap();

@@ -455,6 +455,21 @@ fn a_second_writer_of_a_restored_etcd_joins_its_recording_beside_a_copy() {
 }
 
 #[test]
+fn a_superseded_clone_that_is_restored_again_does_not_replace_its_original() {
+    let clone = snapshot("a-1.0", 30, 2).marked();
+    let store = write(&[], &[snapshot("a-1.0", 50, 1), clone]);
+    let store = write(&store, &[snapshot("a-1.0", 60, 3).superseding("a-1.1")]);
+    assert_eq!(candidates(&catalog(&store)), [60]);
+
+    // A restore of the original by hand would store the same manifest.
+    let store = write(&store, &[snapshot("a-1.0", BUMP + 50, 4).marked()]);
+
+    assert_eq!(candidates(&catalog(&store)), [60, BUMP + 50]);
+    let settling = snapshot("a-1.0", BUMP + 60, 5).marked().superseding("a-1.0");
+    assert_eq!(candidates(&catalog(&write(&store, &[settling]))), [BUMP + 60]);
+}
+
+#[test]
 fn a_claim_covers_the_series_that_its_writer_has_not_listed() {
     let old = write(&[], &[snapshot("a-1.0", 40, 1).manual(), snapshot("a-1.0", 50, 2)]);
     let listed = write(&old[1..], &[snapshot("b-2.0", 1050, 3).marked()]);
