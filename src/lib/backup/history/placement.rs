@@ -51,7 +51,15 @@ impl Writer<'_> {
         number: Number,
         now: Timestamp,
     ) -> (u32, Descent) {
-        let continued = self.continued(all);
+        let fitting = self.continued(all);
+        // A bump or a recorder's new series may follow a restore of a superseded copy, or a restore
+        // of the original. So the snapshot begins a history, and that history replaces nothing.
+        let is_source_unknown = fitting.is_some_and(|history| {
+            let has_new_start =
+                self.lead > history.last.revision || matches!(number, Number::Fixed { .. });
+            self.is_given_up(history, all) && has_new_start
+        });
+        let continued = fitting.filter(|_| !is_source_unknown);
         let (own, number, after) = match number {
             Number::Fixed { number, after } => {
                 let id = SeriesId { cluster: self.cluster.clone(), number };
@@ -65,7 +73,8 @@ impl Writer<'_> {
             }
         };
         let mut claims = own.map(|history| history.claims.clone()).unwrap_or_default();
-        let replaced = if own.is_none() { self.replaced(all, after) } else { Vec::new() };
+        let may_replace = own.is_none() && !is_source_unknown;
+        let replaced = if may_replace { self.replaced(all, after) } else { Vec::new() };
         let mut rivals = Vec::new();
         for other in all.iter().filter(|other| own.is_none_or(|own| own.id != other.id)) {
             let cause = if self.names(other, all) {
@@ -134,9 +143,9 @@ impl Writer<'_> {
         if own.iter().any(has_same_kubernetes) {
             own.retain(has_same_kubernetes);
         }
-        let is_given_up = |history: &History<'_>| history.is_superseded || self.names(history, all);
+        let is_given_up = |history: &History<'_>| self.is_given_up(history, all);
         let last = own.iter().copied().rfind(|history| !is_given_up(history));
-        // A copy that was given up must not begin a history, which would replace the original. And
+        // A copy that was given up must not pass for a restore, which would replace the original. And
         // an original returns to its history if a restored copy has begun a later one. An original
         // that was once restored itself is known by a history that has gone on beside the copy's.
         let may_return = |history: &&History<'_>| {
@@ -161,6 +170,10 @@ impl Writer<'_> {
 
     pub(super) fn has_id_of(&self, history: &History<'_>) -> bool {
         history.id.cluster.cluster_id == self.cluster.cluster_id
+    }
+
+    fn is_given_up(&self, history: &History<'_>, all: &[History<'_>]) -> bool {
+        history.is_superseded || self.names(history, all)
     }
 
     fn names(&self, history: &History<'_>, all: &[History<'_>]) -> bool {

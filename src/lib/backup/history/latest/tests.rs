@@ -465,6 +465,7 @@ fn a_superseded_clone_that_is_restored_again_does_not_replace_its_original() {
     let store = write(&store, &[snapshot("a-1.0", BUMP + 50, 4).marked()]);
 
     assert_eq!(candidates(&catalog(&store)), [60, BUMP + 50]);
+    assert_eq!(catalog(&store).ambiguity().unwrap().candidates(), ["a-1.0", "a-1.2"]);
     let settling = snapshot("a-1.0", BUMP + 60, 5).marked().superseding("a-1.0");
     assert_eq!(candidates(&catalog(&write(&store, &[settling]))), [BUMP + 60]);
 }
