@@ -276,6 +276,20 @@ fn choices() -> Vec<Named> {
             },
         ),
         (
+            "the-chosen-history-has-no-intact-snapshot",
+            Sequence {
+                seed: 167_745_966,
+                writer: External,
+                events: vec![
+                    Rival(crate::sequence::Rival::Clone),
+                    Supersede,
+                    Restore(ByHandWithBump),
+                    BackupDamage(FlippedSnapshot),
+                ],
+                ..managed()
+            },
+        ),
+        (
             "retention-removes-the-snapshot-that-has-superseded",
             Sequence {
                 events: vec![InstalledAgain, Supersede, NightlyBackup, NightlyBackup],

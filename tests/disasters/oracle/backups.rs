@@ -10,6 +10,7 @@ use crate::journal::Violation;
 use crate::random::Random;
 use crate::sandbox::{Answer, text};
 use crate::truth::StateId;
+use crate::world::World;
 use crate::world::backup::{Backup, Contents};
 use crate::world::commands::USAGE;
 
@@ -199,23 +200,28 @@ impl Oracle<'_> {
         contents: &Contents,
         refusal: &Answer,
     ) {
-        let mut step = named_moment(refusal);
+        let step_after = |answer: &Answer| Step::named_by(answer, self.world, backup);
+        let read = |step: &Step| {
+            let flags = step.flags();
+            let flags = Vec::from_iter(flags.iter().map(String::as_str));
+            self.read_with(reader, &backup.address, &flags)
+        };
+        let mut next = step_after(refusal);
         for _ in 0..=backup.flipped.len() {
-            let Some(moment) = step else { break };
+            let Some(step) = next else { break };
             self.journal.count("step --to");
-            match self.read(reader, &backup.address, Some(&moment)) {
+            match read(&step) {
                 // Only foreign clusters have that moment, so the user has not chosen one of them.
                 Outcome::Refused(answer)
                     if answer.asks_for_history() && backup.has_foreign_history() =>
                 {
-                    let history = answer.word_after("--history ").unwrap();
-                    let flags = ["--history", history, &format!("--to={moment}")];
-                    match self.read_with(reader, &backup.address, &flags) {
-                        Outcome::Refused(answer) => step = named_moment(&answer),
+                    let history = answer.word_after("--history ").map(String::from);
+                    match read(&Step { history, ..step }) {
+                        Outcome::Refused(answer) => next = step_after(&answer),
                         Outcome::State(_) | Outcome::Invented => return,
                     }
                 }
-                Outcome::Refused(answer) => step = named_moment(&answer),
+                Outcome::Refused(answer) => next = step_after(&answer),
                 Outcome::State(_) | Outcome::Invented => return,
             }
         }
@@ -266,8 +272,33 @@ impl Oracle<'_> {
     }
 }
 
+/// The moment that the user asks for after a refusal.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Step {
+    history: Option<String>,
+    moment: String,
+}
+
+impl Step {
+    /// If a refusal points to `snapshot list`, the user takes the last window of that list.
+    pub fn named_by(refusal: &Answer, world: &World<'_>, backup: &Backup) -> Option<Self> {
+        if !refusal.stderr.contains("`snapshot list` shows whether another history") {
+            return Some(Self { history: None, moment: named_moment(refusal)? });
+        }
+        let listing = world.ask("snapshot list", &[&backup.address]);
+        let line = listing.stderr.rsplit_once("restorable: ")?.1.lines().next()?;
+        let history = line.split_once(", with --history ").map(|(_, name)| name.to_owned());
+        Some(Self { history, moment: windows(line).first()?.revisions.end().to_string() })
+    }
+
+    pub fn flags(&self) -> Vec<String> {
+        let history = self.history.iter().flat_map(|name| ["--history".into(), name.clone()]);
+        history.chain([format!("--to={}", self.moment)]).collect()
+    }
+}
+
 /// The value of `--to` that a refusal proposes, or else the end of a window that it names.
-pub fn named_moment(refusal: &Answer) -> Option<String> {
+fn named_moment(refusal: &Answer) -> Option<String> {
     let proposed = refusal.word_after("--to ").filter(|word| word.starts_with(char::is_numeric));
     let window_end = || Some(windows(&refusal.stderr).first()?.revisions.end().to_string());
     proposed.map(String::from).or_else(window_end)

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use strum::VariantArray as _;
 
-use super::backups::named_moment;
+use super::backups::Step;
 use crate::sandbox::{Answer, text};
 use crate::sequence::{Recovery, Storage};
 use crate::truth::Keyspace;
@@ -25,7 +25,7 @@ pub struct Request {
     pub consent: BTreeSet<&'static str>,
     /// The index of the backup, for `from-snapshot`.
     pub backup: usize,
-    pub to: Option<String>,
+    pub to: Option<Step>,
     /// The addresses of the buckets that a refusal has called unreadable.
     pub left_out: BTreeSet<String>,
 }
@@ -144,7 +144,7 @@ impl Request {
         }
         if self.command == Recovery::FromSnapshot {
             args.push(world.backups()[self.backup].address.clone());
-            args.extend(self.to.iter().map(|moment| format!("--to={moment}")));
+            args.extend(self.to.iter().flat_map(Step::flags));
         } else if self.others == Others::Inspected {
             let all = world.members.iter().chain(&world.former_members);
             let others = all.filter(|other| other.name != node.name);
@@ -162,7 +162,8 @@ impl Request {
             .consent
             .extend([MAY_LOSE_WRITES, ACCEPT_PARTIAL].iter().filter(|flag| error.contains(**flag)));
         if self.command == Recovery::FromSnapshot {
-            amended.to = named_moment(refusal).or(amended.to);
+            amended.to =
+                Step::named_by(refusal, world, world.backups()[self.backup]).or(amended.to);
         }
         let unreadable = error.split_once("--backup ").filter(|_| error.contains("leave it out"));
         amended

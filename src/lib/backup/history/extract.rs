@@ -214,7 +214,13 @@ impl<'a> Extraction<'a> {
             Ok(Some(moment)) => {
                 format!("For the last moment that can be restored, pass {}", moment.flag())
             }
-            Ok(None) => "No window here can be restored; use another backup".into(),
+            Ok(None) => match &self.store.history {
+                Some(chosen) => format!(
+                    "No window of the history {chosen} can be restored. `snapshot list` shows whether \
+                     another history is intact, but another history has other data"
+                ),
+                None => "No window here can be restored; use another backup".into(),
+            },
             Err(error) => format!("No other moment could be tried: {error}"),
         }
     }
