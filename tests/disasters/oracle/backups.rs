@@ -282,7 +282,7 @@ pub struct Step {
 impl Step {
     /// If a refusal points to `snapshot list`, the user takes the last window of that list.
     pub fn named_by(refusal: &Answer, world: &World<'_>, backup: &Backup) -> Option<Self> {
-        if !refusal.stderr.contains("`snapshot list` shows whether another history") {
+        if !refusal.stderr.contains("`snapshot list` shows another history") {
             return Some(Self { history: None, moment: named_moment(refusal)? });
         }
         let listing = world.ask("snapshot list", &[&backup.address]);

@@ -216,8 +216,9 @@ impl<'a> Extraction<'a> {
             }
             Ok(None) => match &self.store.history {
                 Some(chosen) => format!(
-                    "No window of the history {chosen} can be restored. `snapshot list` shows whether \
-                     another history is intact, but another history has other data"
+                    "No window of the history {chosen} can be restored; use another backup. If \
+                     `snapshot list` shows another history here, you can try that history, but \
+                     that history has other data"
                 ),
                 None => "No window here can be restored; use another backup".into(),
             },
