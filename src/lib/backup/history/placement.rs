@@ -52,13 +52,8 @@ impl Writer<'_> {
         now: Timestamp,
     ) -> (u32, Descent) {
         let fitting = self.continued(all);
-        // A bump or a recorder's new series may follow a restore of a superseded copy, or a restore
-        // of the original. So the snapshot begins a history, and that history replaces nothing.
-        let is_source_unknown = fitting.is_some_and(|history| {
-            let has_new_start =
-                self.lead > history.last.revision || matches!(number, Number::Fixed { .. });
-            self.is_given_up(history, all) && has_new_start
-        });
+        let is_source_unknown =
+            fitting.is_some_and(|history| self.is_source_unknown(history, all, number));
         let continued = fitting.filter(|_| !is_source_unknown);
         let (own, number, after) = match number {
             Number::Fixed { number, after } => {
@@ -114,6 +109,23 @@ impl Writer<'_> {
         (number, descent)
     }
 
+    /// Whether etcd has started afresh, and would otherwise join a history that was given up. Either
+    /// that copy or its original may have been restored. So the snapshot begins a history, and that
+    /// history replaces nothing.
+    fn is_source_unknown(
+        &self,
+        fitting: &History<'_>,
+        all: &[History<'_>],
+        number: Number,
+    ) -> bool {
+        let would_join_after_new_start = match number {
+            // A recorder's new series never joins an earlier series of the same recorder.
+            Number::Fixed { .. } => self.number_in(fitting).is_none(),
+            Number::Free { .. } => self.lead > fitting.last.revision,
+        };
+        would_join_after_new_start && self.is_given_up(fitting, all)
+    }
+
     /// Up to when a claim covers a series. The other writer's clock may be ahead or behind.
     fn claim_time(
         &self,
@@ -157,7 +169,28 @@ impl Writer<'_> {
             is_given_up(history) || is_after_copy && (was_never_restored || has_gone_on)
         };
         let earlier = own.iter().copied().rev().filter(may_return);
-        last.into_iter().chain(earlier).find(|history| self.can_continue(history))
+        // A restored etcd that has replaced nothing must not draw the original away from the history
+        // that the administrator has chosen.
+        let is_still_chosen = |history: &&History<'_>| {
+            let is_claimed_by =
+                |last: &History<'_>| last.claims.iter().any(|claim| history.is_subject_of(claim));
+            let has_superseded = history.claims.iter().any(|claim| claim.superseded);
+            has_superseded
+                && history.is_candidate
+                && !is_given_up(history)
+                && !last.is_some_and(is_claimed_by)
+        };
+        let chosen = earlier.clone().filter(is_still_chosen);
+        chosen.chain(last).chain(earlier).find(|history| self.can_continue(history))
+    }
+
+    /// Whether a recorder that is new here would share this number with a history that it does not join.
+    pub(super) fn is_taken(&self, number: u32, all: &[History<'_>]) -> bool {
+        let fixed = Number::Fixed { number, after: None };
+        let joined =
+            self.continued(all).filter(|history| !self.is_source_unknown(history, all, fixed));
+        let mut of_same_id = all.iter().filter(|history| self.has_id_of(history));
+        joined.is_none() && of_same_id.any(|history| history.id.number == number)
     }
 
     /// Whether nothing shows that etcd has left a history.

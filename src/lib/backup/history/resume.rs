@@ -239,13 +239,10 @@ impl Comparison {
     fn has_left(&self, writer: &Writer<'_>) -> bool {
         let id = &self.stored.id;
         let histories = self.stored.catalog.histories();
-        let continued = writer.continued(&histories);
         let Some(own) = histories.iter().find(|history| history.has(id)) else {
-            // A writer that is new here must not share its number with another etcd's history.
-            let mut others = histories.iter().filter(|history| writer.has_id_of(history));
-            let is_taken = others.any(|history| history.id.number == id.number);
-            return is_taken && continued.is_none() && self.stored.revision == 0;
+            return writer.is_taken(id.number, &histories) && self.stored.revision == 0;
         };
+        let continued = writer.continued(&histories);
         // Another writer may have noticed a restore while this one was away.
         let is_replaced = !own.is_candidate && !continued.is_some_and(|history| history.has(id));
         !writer.can_continue(own) || is_replaced && self.continuation.is_none()

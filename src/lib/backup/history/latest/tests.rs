@@ -73,14 +73,14 @@ fn write(store: &[Manifest], snapshots: &[Manifest]) -> Vec<Manifest> {
     store
 }
 
-/// The manifest that a writer stores for a snapshot. See [`Writer::contradicted`].
-fn place(catalog: &Catalog, snapshot: &Manifest, contradicted: &[String]) -> Manifest {
+/// What the writer of a snapshot knows. See [`Writer::contradicted`].
+fn writer<'a>(snapshot: &'a Manifest, contradicted: &'a [String]) -> Writer<'a> {
     let identity = Identity {
         kubernetes: snapshot.descent.clone().and_then(|descent| descent.kubernetes_uid),
         etcd_cluster: (!snapshot.cluster.is_empty()).then(|| snapshot.cluster_uid.clone()),
         writers: vec![snapshot.cluster_lineage()],
     };
-    let writer = Writer {
+    Writer {
         cluster: snapshot.cluster_lineage(),
         identity,
         revision: snapshot.revision,
@@ -88,7 +88,12 @@ fn place(catalog: &Catalog, snapshot: &Manifest, contradicted: &[String]) -> Man
         lead: snapshot.revision / BUMP * BUMP,
         supersedes: &snapshot.supersedes,
         contradicted,
-    };
+    }
+}
+
+/// The manifest that a writer stores for a snapshot.
+fn place(catalog: &Catalog, snapshot: &Manifest, contradicted: &[String]) -> Manifest {
+    let writer = writer(snapshot, contradicted);
     let of_same_id = catalog.manifests().filter(|other| other.cluster_id == snapshot.cluster_id);
     let unused = of_same_id.map(|other| other.history + 1).max().unwrap_or(0);
     let now = Mark::of(snapshot).time;
@@ -454,11 +459,51 @@ fn a_second_writer_of_a_restored_etcd_joins_its_recording_beside_a_copy() {
     assert_ne!(of_another_copy.history, store[0].history);
 }
 
+/// The original `a-1.0` has superseded its clone `a-1.1`.
+fn with_superseded_clone() -> Vec<Manifest> {
+    let clone = snapshot("a-1.0", 30, 2).marked();
+    write(&[], &[snapshot("a-1.0", 50, 1), clone, snapshot("a-1.0", 60, 3).superseding("a-1.1")])
+}
+
+#[test]
+fn an_original_keeps_its_history_beside_a_superseded_clone_that_is_restored_again() {
+    let of_clone = |revision, minute| snapshot("a-1.0", BUMP + revision, minute).marked();
+    let of_original = |revision, minute| snapshot("a-1.0", BUMP + revision, minute);
+    let in_turns = [of_clone(50, 4), of_original(100, 5), of_clone(55, 6), of_original(200, 7)];
+
+    let store = write(&with_superseded_clone(), &in_turns);
+
+    let numbers = Vec::from_iter(store[3..].iter().map(|manifest| manifest.history));
+    assert_eq!(numbers, [2, 0, 2, 0]);
+    let settling = of_original(300, 8).superseding("a-1.2");
+    assert_eq!(candidates(&catalog(&write(&store, &[settling]))), [BUMP + 300]);
+}
+
+#[test]
+fn a_recorder_claims_a_restore_beside_a_superseded_history_of_its_own() {
+    let catalog = catalog(&with_superseded_clone());
+    let restored = snapshot("a-1.0", 40, 4).marked();
+    let number = Number::Fixed { number: 2, after: None };
+
+    let (_, descent) =
+        writer(&restored, &[]).place(&catalog.histories(), number, Mark::of(&restored).time);
+
+    let claimed = Vec::from_iter(descent.replaces.iter().map(|claim| short_name(&claim.history)));
+    assert!(claimed.contains(&"a-1.0"), "{claimed:?}");
+}
+
+#[test]
+fn a_new_recorder_does_not_take_the_number_of_a_superseded_clone() {
+    let catalog = catalog(&with_superseded_clone());
+    let is_taken = |etcd: Manifest| writer(&etcd, &[]).is_taken(1, &catalog.histories());
+
+    assert!(is_taken(snapshot("a-1.0", BUMP + 50, 4).marked().external("new")));
+    assert!(!is_taken(snapshot("a-1.0", 70, 4).external("new")));
+}
+
 #[test]
 fn a_superseded_clone_that_is_restored_again_does_not_replace_its_original() {
-    let clone = snapshot("a-1.0", 30, 2).marked();
-    let store = write(&[], &[snapshot("a-1.0", 50, 1), clone]);
-    let store = write(&store, &[snapshot("a-1.0", 60, 3).superseding("a-1.1")]);
+    let store = with_superseded_clone();
     assert_eq!(candidates(&catalog(&store)), [60]);
 
     // A restore of the original by hand would store the same manifest.
