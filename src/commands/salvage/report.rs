@@ -42,6 +42,10 @@ pub struct Report {
     /// share at least two puts.
     #[serde(skip)]
     pub last_shared_put: Option<i64>,
+    /// Whether the database has lost the top of its tree, and the log does not show the last write
+    /// either. Any number of later revisions may then be lost.
+    #[serde(skip)]
+    pub has_lost_end: bool,
 }
 
 impl Report {

@@ -38,6 +38,14 @@ impl<'a> Forest<'a> {
         Proof::of(&self.trees, compacted)
     }
 
+    /// Whether the file has records, but its current tree does not end with the newest of them. The
+    /// file may then have lost later records too.
+    pub(crate) fn has_lost_top(&self) -> bool {
+        let root = self.pages.current_root();
+        !self.pages.records.is_empty()
+            && !root.is_some_and(|root| self.leads_to_newest_record(root))
+    }
+
     /// Whether the tree of a root page ends with the newest record of the file.
     pub(crate) fn leads_to_newest_record(&self, root: &Root) -> bool {
         let top = root.top_of_keys.and_then(|page| self.trees.node_of_page(page));

@@ -85,7 +85,9 @@ fn write_snapshot(
     if !written.torn.is_empty() {
         doubts.push(Doubt::Torn { keys: written.torn });
     }
+    let is_end_in_doubt = doubts.iter().any(|doubt| matches!(doubt, Doubt::LogNotReplayed { .. }));
     Ok(Report {
+        has_lost_end: is_end_in_doubt && evidence.database.has_lost_top(),
         complete: doubts.is_empty(),
         revision: keys.revision,
         keys: written.count,

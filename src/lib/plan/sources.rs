@@ -26,6 +26,9 @@ pub struct Source {
     pub keys: Option<u64>,
     /// Whether it has lost whole revisions, and with them keys that nothing names.
     pub has_holes: bool,
+    /// Whether both its database and its log are damaged, so that it may end long before the member's
+    /// last write.
+    pub has_lost_end: bool,
     /// Whether it is a whole backup that is unavailable until the administrator names its history.
     pub is_in_question: bool,
 }
@@ -191,8 +194,9 @@ impl Source {
             (backup.condition == Condition::Verified || backup.is_in_question)
                 && backup.history == History::Unproven
                 && backup.keys > self.keys
+                && (self.has_holes || self.has_lost_end && backup.revision > self.revision)
         };
-        self.has_holes && sources.iter().any(is_more)
+        sources.iter().any(is_more)
     }
 
     fn is_usable(&self) -> bool {

@@ -583,3 +583,18 @@ fn a_fragment_does_not_replace_a_whole_backup() {
     let data = story.power_cut("fragment").without_pages_of("object/1");
     data.salvage(Some(&nightly)).has_state_of(&nightly).doubts(&["LogNotReplayed"]);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_oldest_pages_without_a_log_do_not_replace_a_later_backup() {
+    let story = Story::start();
+    story.put("old", 200);
+    story.backup("commit");
+    let data = story.power_cut("cut").without_pages_of("consistent_index");
+    fs::remove_dir_all(data.path.join("member/wal")).unwrap();
+    story.put("old", 210);
+    let later = story.compacted_backup("later");
+
+    data.salvage(None).has_state_of(&data).doubts(&["LogNotReplayed"]);
+    data.salvage(Some(&later)).has_state_of(&later).doubts(&["LogNotReplayed"]);
+}

@@ -40,6 +40,7 @@ impl<'a> Consents<'a> {
             time: None,
             keys: None,
             has_holes: false,
+            has_lost_end: false,
             is_in_question: false,
         };
         // The checks have shown that there is no other member.

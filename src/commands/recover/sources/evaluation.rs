@@ -369,6 +369,7 @@ impl Run<'_> {
                 evaluated.source.revision = report.revision;
                 evaluated.source.keys = Some(report.keys);
                 evaluated.source.has_holes = report.has_holes();
+                evaluated.source.has_lost_end = report.has_lost_end;
                 evaluated.last_write = last_write(original);
                 evaluated.salvaged = Some(report);
                 evaluated.snapshot = Some(out);

@@ -226,6 +226,7 @@ impl Evaluated {
                 time: None,
                 keys: None,
                 has_holes: false,
+                has_lost_end: false,
                 is_in_question: false,
             },
             name,

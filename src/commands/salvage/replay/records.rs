@@ -51,12 +51,9 @@ pub(super) fn note_lost_end(keys: &mut Keyspace<'_>, evidence: &Evidence<'_>, lo
 /// Its oldest pages alone would otherwise pass for a whole state, and outrank a backup.
 fn ends_before_log(evidence: &Evidence<'_>) -> bool {
     let Evidence { database, log, .. } = evidence;
-    let root = database.pages.current_root();
-    let has_lost_top = !database.pages.records.is_empty()
-        && !root.is_some_and(|root| database.leads_to_newest_record(root));
     // A log that has lost its end may have lost the puts that the database has.
     let is_purged_log = log.start == Start::Truncated && log.entries.damaged_end.is_none();
-    has_lost_top && is_purged_log && log.has_only_unmatched_puts()
+    database.has_lost_top() && is_purged_log && log.has_only_unmatched_puts()
 }
 
 fn note_hole_up_to(keys: &mut Keyspace<'_>, last: i64) {

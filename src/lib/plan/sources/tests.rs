@@ -13,6 +13,7 @@ fn own(kind: Kind, condition: Condition, revision: i64) -> Source {
         time: None,
         keys: None,
         has_holes: false,
+        has_lost_end: false,
         is_in_question: false,
     }
 }
@@ -82,6 +83,16 @@ fn a_fragment_yields_to_a_whole_backup_and_giving_it_up_needs_consent() {
     assert_eq!(choice([salvage(192), nightly(Other)]).best, 0);
     let in_question = Source { condition: Unavailable, is_in_question: true, ..nightly(Unproven) };
     assert_eq!(choose(&[salvage(192), in_question], Others::HaveNothingMore), None);
+}
+
+#[test]
+fn a_salvage_that_has_lost_its_end_yields_only_to_a_later_backup_with_more_keys() {
+    let salvage = Source { keys: Some(15), has_lost_end: true, ..own(Salvage, Partial, 31) };
+    let best_beside = |revision, keys| {
+        let unproven = Source { keys: Some(keys), ..backup(Unproven, revision) };
+        choose(&[salvage, unproven], Others::HaveNothingMore).unwrap().best
+    };
+    assert_eq!([best_beside(36, 18), best_beside(30, 18), best_beside(36, 15)], [1, 0, 0]);
 }
 
 #[test]
