@@ -16,6 +16,9 @@ CDPATH='' cd "$(dirname "$0")/.."
 cache=${BED_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/etcd-operator-bed}/tools
 # Go's compiler spends less time collecting garbage, for more memory.
 export GOGC=400 GOMEMLIMIT=2GiB
+# The tools and the earlier releases are built with this checkout's Rust, so that one toolchain is enough.
+RUSTUP_TOOLCHAIN=${RUSTUP_TOOLCHAIN:-$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)}
+export RUSTUP_TOOLCHAIN
 
 has_conda() { command -v micromamba > /dev/null; }
 
@@ -39,10 +42,9 @@ once() {
 from_conda() { micromamba create --quiet --yes --prefix "$prefix" --override-channels --channel conda-forge "$@"; }
 # With the flags of bed/go/build.sh, so that the packages that they share are compiled once.
 from_go() { GOBIN=$prefix/bin CGO_ENABLED=0 go install -C "${2:-.}" -trimpath -gcflags=all=-dwarf=false -ldflags '-s -w' "$1"; }
-# Outside of the checkout, whose cargo settings are for the operator, but with its toolchain. Optimizing would take longer than the tools run.
+# Outside of the checkout, whose cargo settings are for the operator. Optimizing would take longer than the tools run.
 from_cargo() (
-    RUSTUP_TOOLCHAIN=${RUSTUP_TOOLCHAIN:-$(sed -n 's/^channel = "\(.*\)"/\1/p' rust-toolchain.toml)}
-    export RUSTUP_TOOLCHAIN CARGO_PROFILE_DEV_DEBUG=false
+    export CARGO_PROFILE_DEV_DEBUG=false
     cd /
     cargo install --locked --debug --root "$prefix" --target-dir "$prefix/build" "$1"
     rm -rf "$prefix/build"
