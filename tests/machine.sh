@@ -80,9 +80,9 @@ check_go() {
     local version
     # In a module, an older Go downloads the version that go.mod names, if it may.
     if ! version=$(cd tests/bed/go/etcd && go env GOVERSION 2> /dev/null) && has go; then
-        echo "Go fails. Correct its settings, or install Go 1.26 or later from https://go.dev/doc/install: $(cd tests/bed/go/etcd && go env GOVERSION 2>&1 | tail -n 1)"
-    elif ! printf '%s\n' go1.26 "$version" | sort -CV; then
-        echo "Go 1.26 or later is missing from the PATH${version:+ (found $version)}: see https://go.dev/doc/install"
+        echo "Go fails. Correct its settings, or install Go 1.27 or later from https://go.dev/doc/install: $(cd tests/bed/go/etcd && go env GOVERSION 2>&1 | tail -n 1)"
+    elif ! printf '%s\n' go1.27 "$version" | sort -CV; then
+        echo "Go 1.27 or later is missing from the PATH${version:+ (found $version)}: see https://go.dev/doc/install"
     else
         check_writable GOCACHE "$(go env GOCACHE)"
         check_downloads GOMODCACHE "$(go env GOMODCACHE)"

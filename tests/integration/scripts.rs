@@ -44,7 +44,7 @@ fn a_demo_that_cannot_run_names_what_the_bed_and_kind_lack_and_builds_nothing() 
     let output = run("tests/demo.sh").unwrap_err();
     assert_has(
         &output,
-        &["not root", "Rust is missing", "Go 1.26", "Docker is missing", "kind is missing"],
+        &["not root", "Rust is missing", "Go 1.27", "Docker is missing", "kind is missing"],
     );
     assert!(output.ends_with("The demo needs one of the two.\n"), "{output}");
 }

@@ -74,7 +74,7 @@ type Relay struct {
 func (r Relay) Workers(t testing.TB) (pids []int) {
 	children, err := os.ReadFile(fmt.Sprintf("/proc/%[1]d/task/%[1]d/children", r.Supervisor.Process.Pid))
 	Must(t, err)
-	for _, child := range strings.Fields(string(children)) {
+	for child := range strings.FieldsSeq(string(children)) {
 		pid, err := strconv.Atoi(child)
 		Must(t, err)
 		pids = append(pids, pid)

@@ -193,7 +193,7 @@ func (h history) excuseCompactions(t *testing.T) history {
 		revision := requestOf(*operation).Compact.Revision
 		if revision <= compacted {
 			t.Logf("exception: the compaction of %d succeeded after that of %d", revision, compacted)
-			operation.Output = model.MaybeEtcdResponse{EtcdResponse: model.EtcdResponse{ClientError: mvcc.ErrCompacted.Error()}}
+			operation.Output = model.MaybeEtcdResponse{ClientError: mvcc.ErrCompacted.Error()}
 		}
 		compacted = max(compacted, revision)
 		return true
