@@ -1,6 +1,6 @@
 # Builds the operator's image from source: docker build -t IMAGE .
 # `make dist` builds the same image without a container engine.
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends protobuf-compiler libprotobuf-dev
 WORKDIR /src
 COPY . .

@@ -54,7 +54,6 @@ const GROUPS: [Group; 6] = [
 ];
 
 /// Parses the command line and runs the command.
-#[must_use]
 pub fn run() -> ExitCode {
     etcd_operator_node::host::raise_open_files_limit();
     if plugin::is_called_by_kubectl() {
@@ -168,7 +167,6 @@ pub enum Command {
 
 impl Command {
     /// Runs the command and returns its exit code.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         match self {
             Self::Keeper(flags) => with_log(|| flags.run()),

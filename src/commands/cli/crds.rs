@@ -16,7 +16,6 @@ pub struct CrdsFlags {
 
 impl CrdsFlags {
     /// Writes the files.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         for (name, crd) in etcd_operator_api::crds() {
             let path = self.out.join(name);

@@ -320,7 +320,6 @@ pub struct KeeperFlags {
 
 impl KeeperFlags {
     /// Runs the keeper, or its self-check.
-    #[must_use]
     pub fn run(self) -> ExitCode {
         let args = KeeperArgs {
             dir: self.dir,

@@ -117,7 +117,6 @@ impl Install {
 }
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main(args: RelayArgs) -> ExitCode {
     match args.command {
         RelayCommand::Install(install) => runtime::exit_code(install.run(OWN_LINKAGE)),

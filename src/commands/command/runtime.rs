@@ -48,7 +48,6 @@ pub fn exit_code<E: Display>(result: Result<(), E>) -> ExitCode {
 }
 
 /// The exit code of a command that has ended with `code`. It is no success if its output is lost.
-#[must_use]
 pub fn after_output(code: ExitCode) -> ExitCode {
     let Some(error) = stdout_error() else { return code };
     let failure = fail(&format!("cannot write the output: {error}"));
@@ -56,7 +55,6 @@ pub fn after_output(code: ExitCode) -> ExitCode {
 }
 
 /// Prints an error and returns exit code 1.
-#[must_use]
 pub fn fail(message: &str) -> ExitCode {
     errln!("etcd-operator: {message}");
     ExitCode::FAILURE

@@ -51,7 +51,6 @@ pub use settings::{own_flag, parse_assignment};
 pub use uninstall::UninstallArgs;
 
 /// Runs `install`.
-#[must_use]
 pub fn main(args: &InstallArgs) -> ExitCode {
     runtime::command("etcd-operator install", async { install(args).await.map(|_| 0) })
 }

@@ -41,7 +41,6 @@ pub struct UninstallArgs {
 }
 
 /// Runs `uninstall`.
-#[must_use]
 pub fn main(args: &UninstallArgs) -> ExitCode {
     runtime::command("etcd-operator uninstall", async { uninstall(args).await.map(|()| 0) })
 }

@@ -160,7 +160,6 @@ enum Verb {
 }
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main(args: KubectlArgs) -> ExitCode {
     runtime::command("kubectl etcd", run(args))
 }

@@ -31,7 +31,6 @@ pub fn is_called_by_kubectl() -> bool {
 }
 
 /// Runs the plugin with this process's arguments.
-#[must_use]
 pub fn run_program() -> ExitCode {
     if !is_called(COMPLETER) {
         return crate::main(help::parse::<Plugin>(with_help(Plugin::command())).args);

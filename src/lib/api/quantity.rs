@@ -10,8 +10,10 @@ const MAX_LENGTH: usize = 32;
 /// Parses a non-negative quantity into billionths, rounded up as in Kubernetes.
 #[must_use]
 pub fn nano(text: &str) -> Option<u128> {
-    let unsigned =
-        Some(text.strip_prefix('+').unwrap_or(text)).filter(|_| text.len() <= MAX_LENGTH)?;
+    if text.len() > MAX_LENGTH {
+        return None;
+    }
+    let unsigned = text.strip_prefix('+').unwrap_or(text);
     let (number, suffix) = unsigned.split_at(
         unsigned.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(unsigned.len()),
     );

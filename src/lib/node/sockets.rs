@@ -65,8 +65,8 @@ fn address(text: &str) -> Option<SocketAddr> {
         8 => IpAddr::V4(Ipv4Addr::from(word(0)?)),
         32 => {
             let mut bytes = [0_u8; 16];
-            for (slot, from) in bytes.chunks_exact_mut(4).zip([0, 8, 16, 24]) {
-                slot.copy_from_slice(&word(from)?);
+            for (slot, from) in bytes.as_chunks_mut().0.iter_mut().zip([0, 8, 16, 24]) {
+                *slot = word(from)?;
             }
             // A client of a dual-stack listener shows as ::ffff:a.b.c.d.
             Ipv6Addr::from(bytes).to_canonical()

@@ -45,7 +45,6 @@ pub use start::table::Decision;
 
 /// Runs the keeper until it is terminated. The exit code is 0 unless the data disk is missing or
 /// the keeper fails to start.
-#[must_use]
 pub fn run(args: KeeperArgs) -> ExitCode {
     with_runtime(async {
         supervise::run(args).await.unwrap_or_else(|error| {
@@ -57,19 +56,16 @@ pub fn run(args: KeeperArgs) -> ExitCode {
 
 /// `--self-check`: prints as JSON what this keeper would decide, and changes nothing. The exit code
 /// is 1 if it cannot read the state or the order, in which case it must not take over.
-#[must_use]
 pub fn self_check(args: KeeperArgs) -> ExitCode {
     with_runtime(upgrade::self_check::report(&args))
 }
 
 /// Checks that the etcd of this pod's image runs on this node.
-#[must_use]
 pub fn check_image(args: ImageCheckArgs) -> ExitCode {
     with_events(async |events| oneshot::image_check::run(args, events).await)
 }
 
 /// The stand-in's process, which idles until it is terminated.
-#[must_use]
 pub fn stand_in() -> ExitCode {
     let keeper = std::env::current_exe().unwrap_or_default();
     // The binary is in `<cluster>/bin`.
@@ -88,7 +84,6 @@ pub fn stand_in() -> ExitCode {
 }
 
 /// Tests that a backup can be restored.
-#[must_use]
 pub fn drill(args: DrillArgs) -> ExitCode {
     with_events(async |events| oneshot::drill::run(args, events).await)
 }

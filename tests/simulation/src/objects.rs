@@ -12,8 +12,8 @@ use crate::{CLUSTER, NAMESPACE, REPOSITORY, disk};
 
 /// Creates what an installer leaves: the Nodes, the CA and the EtcdCluster.
 pub(crate) fn install(store: &Store, world: &World, case: &Case) {
-    for node in 0..case.setup.nodes {
-        let name = world.nodes[node].name.clone();
+    for (node, machine) in world.nodes[..case.setup.nodes].iter().enumerate() {
+        let name = machine.name.clone();
         let object = json!({
             "apiVersion": "v1", "kind": "Node",
             "metadata": {"labels": {

@@ -4,11 +4,6 @@
 //! writing one type would miss failures of the others. No object starts a workload: each has zero
 //! replicas, is suspended or gated, or refers to something that does not exist.
 
-#![expect(
-    clippy::indexing_slicing,
-    reason = "JSON objects written here; indexing one by a name never panics"
-)]
-
 use serde_json::{Value, json};
 
 /// Namespace of the namespaced objects.

@@ -30,7 +30,6 @@ use self::error::{BootError, Result};
 use crate::node_relay::NodeRelay;
 
 /// Runs the command.
-#[must_use]
 pub fn main(args: &BootArgs) -> ExitCode {
     runtime::command("etcd-operator boot", async {
         let relay = NodeRelay::new(&args.node);

@@ -47,7 +47,6 @@ pub struct DoctorArgs {
 }
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main(args: DoctorArgs) -> ExitCode {
     // A snapshot holds Secrets, so only its owner may read it.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);

@@ -56,7 +56,6 @@ enum SnapshotCommand {
 }
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main(args: SnapshotArgs) -> ExitCode {
     // The files hold Secrets, so only their owner may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);

@@ -107,7 +107,6 @@ pub struct AdoptArgs {
 }
 
 /// Runs `adopt`.
-#[must_use]
 pub fn main(args: &AdoptArgs) -> ExitCode {
     super::run("etcd-operator adopt", adopt(args))
 }

@@ -58,7 +58,6 @@ pub struct ReleaseArgs {
 }
 
 /// Runs `release`.
-#[must_use]
 pub fn main(args: &ReleaseArgs) -> ExitCode {
     super::run("etcd-operator release", async {
         if args.local { Ok(args.node.release().await?) } else { release(args).await }

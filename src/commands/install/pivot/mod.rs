@@ -59,7 +59,6 @@ const LIST_PODS_EVERY: Duration = Duration::from_secs(5);
 const FIND_CAUSES_WITHIN: Duration = Duration::from_secs(10);
 
 /// Runs the command.
-#[must_use]
 pub fn main(args: PivotArgs) -> ExitCode {
     runtime::command("etcd-operator pivot", async {
         run(args).await.map(|outcome| outcome.exit_code())

@@ -51,7 +51,7 @@ fn parse(page: &str, cluster: &str) -> BTreeMap<String, u64> {
         let is_in_cluster = label(labels, "cluster").as_deref() == Some(cluster);
         // The value is an integer, but may be written with a fraction.
         let value = value.split(['.', ' ']).next()?.parse().ok()?;
-        Some((label(labels, "node")?, value)).filter(|_| is_in_cluster)
+        is_in_cluster.then_some((label(labels, "node")?, value))
     };
     page.lines().filter_map(lag).collect()
 }

@@ -67,7 +67,6 @@ enum RecoverCommand {
 }
 
 /// Runs the command and returns its exit code.
-#[must_use]
 pub fn main(args: RecoverArgs) -> ExitCode {
     // The files hold Secrets, so only their owner may read them.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);

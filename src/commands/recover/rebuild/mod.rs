@@ -61,7 +61,6 @@ struct Checked {
 }
 
 /// Runs `rebuild`.
-#[must_use]
 pub fn main(args: &RebuildArgs) -> ExitCode {
     runtime::command("etcd-operator rebuild", async {
         let report = tokio::select! {

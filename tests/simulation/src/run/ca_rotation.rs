@@ -205,7 +205,7 @@ impl Simulation<'_> {
         use Administrator::{AllAtOnce, Undoing, WithNodeOff};
         use Which::{Both, New, Old};
         let is_patient = lock(&self.world).now >= rotation.edited_at + PATIENCE_MS;
-        let deviation = Some(rotation.administrator).filter(|_| !rotation.has_deviated);
+        let deviation = (!rotation.has_deviated).then_some(rotation.administrator);
         let is_undoing = rotation.administrator == Undoing && rotation.has_deviated;
         let (wanted, deviates) = match (reason, rotation.secret, deviation) {
             ("CaNotLoaded", _, Some(AllAtOnce)) => ((New, New), true),
