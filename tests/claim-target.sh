@@ -8,6 +8,6 @@ mark=${CARGO_TARGET_DIR:?}/.checkout
 checkout="$PWD $(stat -c %W .)"
 if [ "$(cat "$mark" 2> /dev/null || true)" != "$checkout" ]; then
     mkdir -p "$CARGO_TARGET_DIR"
-    rm -rf "$CARGO_TARGET_DIR"/{*,*/*}/.fingerprint/etcd-operator-*
+    rm -rf "$CARGO_TARGET_DIR"/{*,*/*}/build/etcd-operator{,-*}/*/fingerprint
     echo "$checkout" > "$mark"
 fi

@@ -75,16 +75,32 @@ fn only_missing_programs_are_installed_and_apt_may_remove_nothing() {
     assert!(!output.contains("containerd"), "{output}");
 }
 
+/// With the real cargo, because the layout of its target directory changes between releases.
 #[test]
 fn cargo_forgets_only_the_workspaces_crates_and_only_after_another_checkout() {
-    let output = run("fingerprints=cache/triple/debug/.fingerprint
-        mkdir -p $fingerprints/{etcd-operator-old,tokio}
+    let script = r#"package() {
+            mkdir -p "crates/$1/src"
+            touch "crates/$1/src/lib.rs"
+            printf '[package]\nname = "%s"\nedition = "2024"\n' "$1" > "crates/$1/Cargo.toml"
+        }
+        for name in etcd-operator etcd-operator-plan tokio; do package "$name"; done
+        printf '[workspace]\nresolver = "3"\nmembers = ["crates/*"]\n' > Cargo.toml
+        compiled() {
+            tests/claim-target.sh
+            RUSTC=${CARGO%/*}/rustc "$CARGO" build --offline --target host-tuple 2>&1 |
+                awk '/Compiling/ {print $2}' | sort | tr '\n' ' '
+            echo
+        }
+        compiled
+        compiled
         echo /elsewhere > cache/.checkout
-        tests/claim-target.sh
-        mkdir $fingerprints/etcd-operator-new
-        tests/claim-target.sh
-        ls $fingerprints");
-    assert_eq!(output.unwrap(), "etcd-operator-new\ntokio\n");
+        compiled"#;
+
+    let output = run(&format!("CARGO='{}'\n{script}", env!("CARGO"))).unwrap();
+
+    let builds = Vec::from_iter(output.lines().map(str::trim));
+    let own = "etcd-operator etcd-operator-plan";
+    assert_eq!(builds, [&format!("{own} tokio"), "", own]);
 }
 
 #[test]

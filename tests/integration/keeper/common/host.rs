@@ -3,10 +3,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The keeper crate's example, which cargo builds next to this test.
+/// The keeper crate's example, which cargo builds next to the operator.
 pub fn keeper_bin() -> PathBuf {
-    let test = std::env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join("examples").join("keeper");
+    let path = Path::new(env!("CARGO_BIN_EXE_etcd-operator")).with_file_name("examples/keeper");
     assert!(path.is_file(), "{} is missing: cargo build --workspace --examples", path.display());
     path
 }
