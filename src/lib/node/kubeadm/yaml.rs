@@ -49,6 +49,13 @@ mod tests {
         }
     }
 
+    /// As a string, the kubelet would reject the number in the manifest that replaces this one.
+    #[test]
+    fn a_number_with_a_leading_zero_that_is_not_octal_stays_a_number() {
+        let probe = decode(b"periodSeconds: 08").unwrap();
+        assert_eq!(probe["periodSeconds"].as_f64(), Some(8.0), "{probe}");
+    }
+
     #[test]
     fn a_typo_is_reported_with_its_line() {
         let text = edited(&[("    - --name", "\t- --name")]);
