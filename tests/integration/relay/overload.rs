@@ -59,10 +59,14 @@ impl fmt::Display for Counts {
 }
 
 fn transactions(member: &Member) -> f64 {
+    metric_of_etcd(member, r#"grpc_server_started_total{grpc_method="Txn""#)
+}
+
+/// The value of the first series that begins with this text.
+pub fn metric_of_etcd(member: &Member, series: &str) -> f64 {
     let certificate = member.pki().join("client.crt");
     let server = Server { url: &member.url, certificate: Some(&certificate) };
     let metrics = server.get("/metrics").unwrap().body;
-    let series = r#"grpc_server_started_total{grpc_method="Txn""#;
     let line = metrics.lines().find(|line| line.starts_with(series)).unwrap();
     line.rsplit(' ').next().unwrap().parse().unwrap()
 }

@@ -14,7 +14,7 @@ use super::large::Backlog;
 use super::stream::{Origin, Requests, Responder, Retry, Stop};
 use crate::clients::Count;
 use crate::upstream::Upstream;
-use crate::upstream::link::{Head, Incoming, Lane};
+use crate::upstream::link::{Head, Incoming};
 use crate::wire::messages::{WatchAction, WatchRequest, WatchResponse};
 use crate::wire::{errors, frame};
 
@@ -55,7 +55,15 @@ pub(super) async fn serve(
         link = upstream.home_of_watches() => link,
         () = responder.gone() => return,
     };
-    let Ok((to_etcd, incoming)) = link.open(Lane::Watches, head).await else {
+    let tls = upstream.tls.borrow().clone();
+    let opened = tokio::select! {
+        biased;
+        opened = link.open_watch(head, &tls) => opened.ok(),
+        status = &mut ends => return responder.finish(&status, Retry::Safe),
+        () = upstream.watches_leave(&link) => None,
+        () = responder.gone() => return,
+    };
+    let Some((_reservation, to_etcd, incoming)) = opened else {
         return responder.finish(&resume(), Retry::Safe);
     };
     let backlog = Backlog::new(upstream, &link);

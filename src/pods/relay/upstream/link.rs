@@ -1,5 +1,7 @@
 //! The connections to one endpoint, and calls on them.
 
+mod watch_connections;
+
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -23,6 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
+use self::watch_connections::WatchConnections;
 use crate::batch::batched;
 use crate::lock;
 use crate::pings::FewerPings;
@@ -176,7 +179,7 @@ pub(crate) struct Link {
     pub(super) has_goaway_over_tls: Arc<AtomicBool>,
     calls: Connection,
     lists: Connection,
-    watches: Connection,
+    watches: WatchConnections,
 }
 
 impl PartialEq for Link {
@@ -215,7 +218,7 @@ impl Link {
             has_goaway_over_tls: Arc::default(),
             calls,
             lists,
-            watches,
+            watches: WatchConnections::new(watches, transport),
         })
     }
 
@@ -231,7 +234,7 @@ impl Link {
 
     /// Whether the member has announced that it closes the link, as it does in a graceful stop.
     pub(crate) fn has_sent_goaway(&self) -> bool {
-        let connections = [&self.calls, &self.lists, &self.watches];
+        let connections = [&self.calls, &self.lists, &self.watches.first];
         self.has_goaway_over_tls.load(Ordering::Relaxed)
             || connections.into_iter().any(Connection::has_got_goaway)
     }
@@ -258,8 +261,8 @@ impl Link {
         is_unreachable
     }
 
-    /// Opens a stream.
-    pub(crate) async fn open(
+    /// Opens a stream for a call that ends soon. A watch needs [`Self::open_watch`].
+    async fn open(
         &self,
         lane: Lane,
         head: &Head,
@@ -267,7 +270,7 @@ impl Link {
         match lane {
             Lane::Calls => self.calls.open(head).await,
             Lane::Lists => self.lists.open(head).await,
-            Lane::Watches => self.watches.open(head).await,
+            Lane::Watches => self.watches.first.open(head).await,
         }
     }
 
