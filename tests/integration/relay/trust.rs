@@ -9,7 +9,7 @@ use etcd_operator_node::files::write_text;
 use etcd_operator_test_etcd::pki::{self, Ca};
 use rustix::process::Signal;
 
-use super::harness::{Relay, cluster, watching};
+use super::harness::{Relay, client, cluster, watching};
 use crate::keeper::common::Bed;
 
 fn trust(relay: &Relay, bundle: &str) {
@@ -87,4 +87,20 @@ async fn the_removal_of_a_ca_closes_the_connections_of_that_ca_and_no_others() {
     let moved = new_watch.message().await.unwrap_err().to_string();
     assert!(moved.contains("resume the watch"), "{moved}");
     new_client.get("/any", None).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs etcd"]
+async fn a_watch_that_outlives_the_removal_of_an_unused_ca_does_not_keep_that_ca_in_the_status() {
+    let bed = Bed::new();
+    let members = cluster(&bed, 1, &[]);
+    let relay = Relay::started(&bed, "n0", &members[0].url);
+    trust(&relay, &format!("{}{}", bed.ca.certificate, Ca::new().certificate));
+    let mut etcd = client(&bed, &relay.url()).await;
+    let mut watch = watching(&mut etcd).await;
+
+    trust(&relay, &bed.ca.certificate);
+
+    etcd.put("/any", "value", None).await.unwrap();
+    assert_eq!(watch.message().await.unwrap().unwrap().events().len(), 1);
 }

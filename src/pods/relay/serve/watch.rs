@@ -55,20 +55,25 @@ pub(super) async fn serve(
         link = upstream.home_of_watches() => link,
         () = responder.gone() => return,
     };
-    let tls = upstream.tls.borrow().clone();
     let opened = tokio::select! {
         biased;
-        opened = link.open_watch(head, &tls) => opened.ok(),
+        opened = link.open_watch(head, &upstream.tls) => opened.ok(),
         status = &mut ends => return responder.finish(&status, Retry::Safe),
         () = upstream.watches_leave(&link) => None,
         () = responder.gone() => return,
     };
-    let Some((_reservation, to_etcd, incoming)) = opened else {
+    let Some((reservation, to_etcd, incoming)) = opened else {
         return responder.finish(&resume(), Retry::Safe);
     };
     let backlog = Backlog::new(upstream, &link);
     let moves = async {
-        upstream.watches_leave(&link).await;
+        tokio::select! {
+            () = upstream.watches_leave(&link) => {}
+            // A further connection can close alone. If the whole link closes, the route decides.
+            () = reservation.until_closed() => if link.closed.is_cancelled() {
+                upstream.watches_leave(&link).await;
+            },
+        }
         backlog.until_movable().await.err().unwrap_or_else(resume)
     };
     let mut stream = Stream {

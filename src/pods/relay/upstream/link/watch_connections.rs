@@ -8,18 +8,16 @@ use std::iter;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::Bytes;
 use h2::SendStream;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{Connection, DialError, Failure, Head, Incoming, Lane, Link, Transport};
 use crate::lock;
 use crate::tls::Tls;
-
-/// Keeps the waiting watches from dialing a member without a pause.
-const PAUSE_AFTER_FAILED_DIAL: Duration = Duration::from_millis(100);
+use crate::upstream::SLOW;
 
 #[derive(Debug)]
 pub(super) struct WatchConnections {
@@ -34,6 +32,13 @@ pub(super) struct WatchConnections {
 
 /// Reserves one stream of a connection, until it is dropped.
 pub(crate) struct Reservation(Arc<Connection>);
+
+impl Reservation {
+    /// Resolves when the connection is closing, for example because its CA was removed.
+    pub(crate) async fn until_closed(&self) {
+        self.0.closed.cancelled().await;
+    }
+}
 
 impl WatchConnections {
     pub(super) fn new(first: Connection, transport: Transport<'_>) -> Self {
@@ -69,17 +74,18 @@ impl Link {
     pub(crate) async fn open_watch(
         &self,
         head: &Head,
-        tls: &Tls,
+        tls: &watch::Sender<Tls>,
     ) -> Result<(Reservation, SendStream<Bytes>, Incoming), Failure> {
         let reservation = match self.watches.reserve() {
             Some(reservation) => reservation,
-            None => self.reserve_on_new_connection(tls).await.ok_or(Failure::NotSent)?,
+            // Unboxed, the rare dial would enlarge the task of every call.
+            None => Box::pin(self.reserve_on_new_connection(tls)).await.ok_or(Failure::NotSent)?,
         };
         let (stream, incoming) = reservation.0.open(head).await?;
         Ok((reservation, stream, incoming))
     }
 
-    async fn reserve_on_new_connection(&self, tls: &Tls) -> Option<Reservation> {
+    async fn reserve_on_new_connection(&self, tls: &watch::Sender<Tls>) -> Option<Reservation> {
         let _dialing = self.watches.dialing.lock().await;
         // Another watch may have dialed in the meantime.
         if let Some(reservation) = self.watches.reserve() {
@@ -94,15 +100,18 @@ impl Link {
             }
             Err(error) => {
                 tracing::warn!(url = self.url, %error, "a watch waits for a free connection to etcd");
-                sleep(PAUSE_AFTER_FAILED_DIAL).await;
+                // The link stays open, because its other calls still work.
+                sleep(SLOW).await;
                 None
             }
         }
     }
 
-    async fn dial_for_watches(&self, tls: &Tls) -> Result<Connection, DialError> {
+    async fn dial_for_watches(&self, tls: &watch::Sender<Tls>) -> Result<Connection, DialError> {
         let WatchConnections { first, socket, certified, .. } = &self.watches;
-        let over_tls = Transport::Tls { tls, certified: *certified };
+        // Only for the dial: the status lists the CAs of every copy that is held.
+        let tls = tls.borrow().clone();
+        let over_tls = Transport::Tls { tls: &tls, certified: *certified };
         let transport = socket.as_deref().map_or(over_tls, Transport::Socket);
         // A failed or cancelled dial must not close the link, which would move all other watches.
         let closed = self.closed.child_token();
