@@ -11,6 +11,10 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 /// That of the generator.
 const NOW: Duration = Duration::from_secs(1_800_000_000);
 
+/// Go refuses such an address since 1.27. etcd's releases are built with an earlier Go and accept it,
+/// so a refusal would cut a running cluster's API servers off at the upgrade of the relay.
+const ACCEPTED_BY_ETCDS_GO: &str = "IPv4-mapped IPv6 address";
+
 /// The chain starts with the root, and the host is empty for a client.
 fn accepts(host: &str, chain: &[&str]) -> bool {
     let decode = |hex: &&str| {
@@ -41,6 +45,7 @@ fn no_chain_is_accepted_that_go_refuses() {
         match (fields[0] == "accepted", accepts(fields[1], &fields[2..])) {
             (true, true) => by_both += 1,
             (true, false) => only_by_go += 1,
+            (false, true) if fields[0].contains(ACCEPTED_BY_ETCDS_GO) => {}
             (false, true) => {
                 only_by_us.insert(String::from_iter(fields[0].chars().take(60)), line.clone());
             }
