@@ -115,6 +115,8 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
     for (n, value) in incompressible(40 << 20).chunks(1 << 20).enumerate() {
         client.put(&format!("key-{n}"), value.to_vec(), PATIENCE).await.unwrap();
     }
+    // Free pages keep old copies of the values, and their number depends on when etcd has committed.
+    client.defragment(PATIENCE).await.unwrap();
     let dir = bed.path("operator/etcd-system/kube-etcd/backups/nightly");
     std::fs::create_dir_all(&dir).unwrap();
     // The disk holds the reserve and two backups of 40 MiB, but not a third.
