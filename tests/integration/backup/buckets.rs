@@ -27,8 +27,8 @@ use crate::wait::PATIENCE;
 macro_rules! with_each_store {
     ($(#[$needs:meta] $test:ident),+ $(,)?) => {
         with_each_store!(@ s3, S3, $(#[$needs] $test),+);
-        with_each_store!(@ azure, Azure, $(#[ignore = "needs npm; soak"] $test),+);
-        with_each_store!(@ google, Google, $(#[ignore = "needs an object store; soak"] $test),+);
+        with_each_store!(@ azure, Azure, $(#[ignore = "needs etcd and npm; soak"] $test),+);
+        with_each_store!(@ google, Google, $(#[ignore = "needs etcd and an object store; soak"] $test),+);
     };
     (@ $store:ident, $protocol:ident, $(#[$needs:meta] $test:ident),+) => {
         mod $store {
