@@ -99,7 +99,12 @@ impl Link {
                 Some(Reservation(connection))
             }
             Err(error) => {
-                tracing::warn!(url = self.url, %error, "a watch waits for a free connection to etcd");
+                tracing::warn!(
+                    url = self.url,
+                    %error,
+                    "cannot open another connection to etcd, so the watches beyond etcd's stream \
+                     limit get no events; check the member and the relay's certificate"
+                );
                 // The link stays open, because its other calls still work.
                 sleep(SLOW).await;
                 None
@@ -109,7 +114,8 @@ impl Link {
 
     async fn dial_for_watches(&self, tls: &watch::Sender<Tls>) -> Result<Connection, DialError> {
         let WatchConnections { first, socket, certified, .. } = &self.watches;
-        // Only for the dial: the status lists the CAs of every copy that is held.
+        // The relay's status lists a removed CA while any copy of `Tls` has that CA. So this copy
+        // must not outlive the dial.
         let tls = tls.borrow().clone();
         let over_tls = Transport::Tls { tls: &tls, certified: *certified };
         let transport = socket.as_deref().map_or(over_tls, Transport::Socket);
