@@ -68,10 +68,15 @@ impl Session {
     where
         K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
     {
-        Api::namespaced(self.servers.client(), &self.namespace)
+        Api::namespaced(self.client(), &self.namespace)
     }
 
     pub(crate) fn client(&self) -> kube::Client {
+        self.servers.reconnecting_client()
+    }
+
+    /// The client for a caller that repeats its requests by itself.
+    pub(crate) fn client_without_reconnects(&self) -> kube::Client {
         self.servers.client()
     }
 

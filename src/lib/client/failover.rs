@@ -284,7 +284,8 @@ fn until_abandoned(body: AnyBody, mut choice: watch::Receiver<Choice>) -> AnyBod
     StreamBody::new(frames).boxed_unsync()
 }
 
-fn could_not_connect(error: &kube::Error) -> bool {
+/// Whether the TCP or the TLS handshake failed, so that the request was not sent.
+pub(crate) fn could_not_connect(error: &kube::Error) -> bool {
     let mut next: Option<&(dyn std::error::Error + 'static)> = Some(error);
     while let Some(error) = next {
         if let Some(error) = error.downcast_ref::<hyper_util::client::legacy::Error>() {
@@ -363,7 +364,7 @@ pub(crate) mod tests {
         assert_eq!(failover.servers().len(), 1);
     }
 
-    fn get(path: &str) -> Request<Vec<u8>> {
+    pub(crate) fn get(path: &str) -> Request<Vec<u8>> {
         Request::get(path).body(Vec::new()).unwrap()
     }
 

@@ -17,6 +17,7 @@ pub mod list;
 mod observer;
 mod probe;
 pub mod process;
+mod reconnect;
 mod request;
 pub mod retry;
 pub mod stores;
@@ -173,6 +174,15 @@ impl ApiServers {
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
+    }
+
+    /// Like [`Self::client`], but sends a request again after a closed connection, if that is safe.
+    ///
+    /// Do not use this client in [`retry::retried`], which waits for a server to restart only after
+    /// it has seen the closed connection.
+    #[must_use]
+    pub fn reconnecting_client(&self) -> Client {
+        reconnect::client(self.client())
     }
 
     /// Reports each call to `observer`. Only the first observer is used.

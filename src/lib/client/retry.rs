@@ -140,9 +140,12 @@ pub fn is_slow(error: &kube::Error) -> bool {
 /// Whether a request may have been executed although it got no complete response: the server closed
 /// the connection, or this client stopped waiting.
 fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
-    if error.is::<NoResponse>() {
-        return true;
-    }
+    let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+    is_connection_closed(error) || causes.any(|cause| cause.is::<NoResponse>())
+}
+
+/// Whether the other side closed the connection, during the TLS handshake or later.
+pub(crate) fn is_connection_closed(error: &(dyn Error + 'static)) -> bool {
     if let Some(http_error) = error.downcast_ref::<hyper::Error>()
         && (http_error.is_incomplete_message()
             || http_error.is_canceled()
@@ -151,7 +154,7 @@ fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
         return true;
     }
     let Some(io_error) = error.downcast_ref::<io::Error>() else {
-        return error.source().is_some_and(is_response_lost);
+        return error.source().is_some_and(is_connection_closed);
     };
     match io_error.kind() {
         ErrorKind::UnexpectedEof
@@ -159,7 +162,7 @@ fn is_response_lost(error: &(dyn Error + 'static)) -> bool {
         | ErrorKind::ConnectionAborted
         | ErrorKind::BrokenPipe => true,
         // The TLS connector wraps the socket's error in another one, which `source` would skip.
-        _ => io_error.get_ref().is_some_and(|inner| is_response_lost(inner)),
+        _ => io_error.get_ref().is_some_and(|inner| is_connection_closed(inner)),
     }
 }
 

@@ -80,10 +80,7 @@ fn an_installation_and_its_removal_are_completed_and_a_newer_object_stays() {
 }
 
 /// A load balancer without a healthy backend closes connections during the TLS handshake.
-#[test]
-#[ignore = "needs etcd and Kubernetes; long"]
-fn a_load_balancer_that_has_no_backend_at_first_is_waited_for() {
-    let cluster = Cluster::up();
+fn write_kubeconfig_of_balancer_that_closes_two_connections(cluster: &Cluster) {
     let url = cluster.run("kubectl config view -o jsonpath='{.clusters[0].cluster.server}'").ok();
     let api_address = url.trim_start_matches("https://").to_owned();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -101,8 +98,28 @@ fn a_load_balancer_that_has_no_backend_at_first_is_waited_for() {
             }
         }
     });
+}
+
+#[test]
+#[ignore = "needs etcd and Kubernetes; long"]
+fn a_load_balancer_that_has_no_backend_at_first_is_waited_for() {
+    let cluster = Cluster::up();
+    write_kubeconfig_of_balancer_that_closes_two_connections(&cluster);
 
     cluster.first_install("--kubeconfig api/balanced.kubeconfig").ok();
 
     assert_eq!(cluster.get("kube-system", AGENT)["kind"], "DaemonSet");
+}
+
+#[test]
+#[ignore = "needs etcd and Kubernetes; long"]
+fn the_plugin_reconnects_to_a_load_balancer_that_has_no_backend_at_first() {
+    let cluster = Cluster::up();
+    cluster.first_install("").ok();
+    write_kubeconfig_of_balancer_that_closes_two_connections(&cluster);
+
+    let members = cluster.run("etcd-operator ctl members --kubeconfig api/balanced.kubeconfig");
+
+    // Only the API server can have said that.
+    members.fails(1, &["there is no EtcdCluster in namespace kube-system"]);
 }

@@ -40,6 +40,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 pub(super) struct Temporary<'a> {
     session: &'a Session,
     api: Api<Pod>,
+    /// For the requests that [`retried`] repeats.
+    polled_api: Api<Pod>,
     pub(super) name: String,
     place: &'a Place,
     manifest: Pod,
@@ -64,8 +66,18 @@ impl<'a> Temporary<'a> {
     ) -> Result<Self, KubectlError> {
         let (name, manifest) = pod::manifest(place, question, client_certificate, host_port)?;
         let api = Api::namespaced(session.client(), &place.namespace);
+        let polled_api = Api::namespaced(session.client_without_reconnects(), &place.namespace);
         let port = host_port.unwrap_or(pod::PORT);
-        Ok(Self { session, api, name, place, manifest, port, may_exist: AtomicBool::new(false) })
+        Ok(Self {
+            session,
+            api,
+            polled_api,
+            name,
+            place,
+            manifest,
+            port,
+            may_exist: AtomicBool::new(false),
+        })
     }
 
     pub(super) async fn delete(&self) {
@@ -188,7 +200,7 @@ impl<'a> Temporary<'a> {
 
     /// What is missing until all containers run. Fails if one cannot start, or has ended.
     async fn waits_for(&self) -> Result<Option<String>, KubectlError> {
-        let pod = retried(|| self.api.get(&self.name)).await;
+        let pod = retried(|| self.polled_api.get(&self.name)).await;
         let pod = pod.map_err(|error| self.session.explain("pods", error))?;
         let status = pod.status.unwrap_or_default();
         let all = [status.init_container_statuses, status.container_statuses];
@@ -243,7 +255,7 @@ impl<'a> Temporary<'a> {
         // Read the whole log. With `tailLines` the kubelet counts the pieces of a long line, so the
         // result could start in the middle of the answer.
         let params = LogParams { container: Some(container.into()), ..LogParams::default() };
-        let log = retried(|| self.api.logs(&self.name, &params)).await;
+        let log = retried(|| self.polled_api.logs(&self.name, &params)).await;
         let log = log.map_err(|error| self.session.explain("pods", error))?;
         let skipped = log.lines().count().saturating_sub(lines);
         Ok(Vec::from_iter(log.lines().skip(skipped)).join("\n"))
