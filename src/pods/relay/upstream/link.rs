@@ -51,20 +51,17 @@ const READ_BUFFER_BYTES: usize = 64 << 10;
 /// More than the windows of all streams together, or one stalled reader would block the others.
 pub(crate) const CONNECTION_WINDOW: u32 = 1 << 30;
 
-/// Each kind of traffic has a connection of its own, so that writes and watches never wait behind a
-/// list.
+/// How much of one response the relay may have received and not passed on.
+const STREAM_WINDOW: u32 = 64 << 10;
+/// The same for a list.
+const LIST_WINDOW: u32 = 1 << 20;
+
+/// Lists have a connection of their own, so that other calls never wait behind a list. Watches use
+/// neither connection: see [`Link::open_watch`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Lane {
     Calls,
     Lists,
-    Watches,
-}
-
-impl Lane {
-    /// How much of one response the relay may have received and not passed on.
-    fn window(self) -> u32 {
-        if self == Self::Lists { 1 << 20 } else { 64 << 10 }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -197,10 +194,10 @@ impl Link {
         let uri = url.parse::<Uri>().ok().filter(|uri| uri.scheme() == Some(&Scheme::HTTPS));
         let authority = uri.as_ref().and_then(Uri::authority).ok_or(DialError::Url)?;
         let closed = CancellationToken::new();
-        let dial = |lane| Connection::dial(authority, transport, lane, &closed);
-        let (calls, ids) = dial(Lane::Calls).await?;
+        let dial = |window| Connection::dial(authority, transport, window, &closed);
+        let (calls, ids) = dial(STREAM_WINDOW).await?;
         let ((lists, of_lists), (watches, of_watches)) =
-            tokio::try_join!(dial(Lane::Lists), dial(Lane::Watches))?;
+            tokio::try_join!(dial(LIST_WINDOW), dial(STREAM_WINDOW))?;
         if of_lists != ids || of_watches != ids {
             return Err(DialError::Ambiguous);
         }
@@ -270,7 +267,6 @@ impl Link {
         match lane {
             Lane::Calls => self.calls.open(head).await,
             Lane::Lists => self.lists.open(head).await,
-            Lane::Watches => self.watches.first.open(head).await,
         }
     }
 
@@ -320,7 +316,7 @@ impl Connection {
     async fn dial(
         authority: &Authority,
         transport: Transport<'_>,
-        lane: Lane,
+        window: u32,
         closed: &CancellationToken,
     ) -> Result<(Self, (ClusterId, MemberId)), DialError> {
         let (tls, certified) = match transport {
@@ -331,7 +327,7 @@ impl Connection {
                     return Err(DialError::OtherUser);
                 }
                 let socket = BufReader::with_capacity(READ_BUFFER_BYTES, socket);
-                let started = Self::start(socket, None, authority, lane, closed);
+                let started = Self::start(socket, None, authority, window, closed);
                 return timeout(HANDSHAKE_TIMEOUT, started).await?;
             }
         };
@@ -350,7 +346,7 @@ impl Connection {
             let tcp = BufReader::with_capacity(READ_BUFFER_BYTES, tcp);
             let stream = tls.connector.connect(name, tcp).await?;
             let member = Peer::new(Arc::clone(&tls.trust), stream.get_ref().1, Usage::Server);
-            Self::start(stream, Some(member), authority, lane, closed).await
+            Self::start(stream, Some(member), authority, window, closed).await
         };
         timeout(HANDSHAKE_TIMEOUT, handshake).await?
     }
@@ -359,13 +355,13 @@ impl Connection {
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         mut member: Option<Peer>,
         authority: &Authority,
-        lane: Lane,
+        window: u32,
         closed: &CancellationToken,
     ) -> Result<(Self, (ClusterId, MemberId)), DialError> {
         let (stream, flusher) = batched(stream);
         // This handshake only writes, so the first flush can follow it.
         let (sender, driver) = h2::client::Builder::new()
-            .initial_window_size(lane.window())
+            .initial_window_size(window)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_local_error_reset_streams(None)
             .handshake(FewerPings::client(stream))

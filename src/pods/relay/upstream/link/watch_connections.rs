@@ -14,7 +14,7 @@ use h2::SendStream;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::{Connection, DialError, Failure, Head, Incoming, Lane, Link, Transport};
+use super::{Connection, DialError, Failure, Head, Incoming, Link, STREAM_WINDOW, Transport};
 use crate::lock;
 use crate::tls::Tls;
 use crate::upstream::SLOW;
@@ -122,7 +122,7 @@ impl Link {
         // A failed or cancelled dial must not close the link, which would move all other watches.
         let closed = self.closed.child_token();
         let (connection, ids) =
-            Connection::dial(&first.authority, transport, Lane::Watches, &closed).await?;
+            Connection::dial(&first.authority, transport, STREAM_WINDOW, &closed).await?;
         if ids == (self.cluster, self.member) { Ok(connection) } else { Err(DialError::Ambiguous) }
     }
 }
