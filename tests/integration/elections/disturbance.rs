@@ -6,7 +6,7 @@ use std::time::Duration;
 use etcd_operator_test_etcd::wait::{PATIENCE, until};
 use etcd_operator_test_etcd::{Cluster, Member};
 
-use super::{QUOTA, hand_over, metric};
+use super::{QUOTA, hand_over};
 use crate::history::harness::State;
 
 /// It also stretches an election from a few milliseconds to a time that calls run into.
@@ -49,7 +49,7 @@ impl Disturbed {
         let lagging = self.lagging();
         self.cluster.move_leader(first);
         lagging.etcdctl(&["get", "any"]);
-        let failed_reads = metric(lagging, FAILED_READS);
+        let failed_reads = lagging.metric(FAILED_READS);
 
         let cut_off = self.cluster.lag(lagging, PATIENCE);
         assert_eq!(first.put_all(["missed".to_owned()], 4), 1);
@@ -67,7 +67,7 @@ impl Disturbed {
             self.disturb(running);
         });
         assert!(waits() > earlier_waits, "the command has not waited for the member");
-        let has_failed_a_read = metric(lagging, FAILED_READS) > failed_reads;
+        let has_failed_a_read = lagging.metric(FAILED_READS) > failed_reads;
         assert_eq!(has_failed_a_read, self.leader == Leader::KeepsMoving);
         state
     }

@@ -6,7 +6,7 @@ use std::thread;
 use etcd_operator_test_etcd::wait::until;
 use etcd_operator_test_etcd::{Cluster, Member};
 
-use super::{FIX, QUOTA, fill_database, hand_over, metric, request_transfer};
+use super::{FIX, QUOTA, fill_database, hand_over, request_transfer};
 use crate::doctor::harness::{Machine as _, Report};
 
 #[test]
@@ -18,7 +18,7 @@ fn a_compaction_is_repeated() {
 
     let report = fix_with_election_in("Compact", &mut cluster, &[]);
     report.has(&["MemberDown"]).says(&["Compacting", "etcd accepts writes"]);
-    assert!(metric(&cluster.members[0], "etcd_server_proposals_failed_total") > 0);
+    assert!(cluster.members[0].metric("etcd_server_proposals_failed_total") > 0.0);
     assert_eq!(cluster.leader().keys(), keys);
     assert_eq!(cluster.leader().put_all(["large".to_owned()], 1_000_000), 1);
 }
@@ -30,7 +30,7 @@ fn the_removal_of_a_member_is_not_repeated() {
     let report = fix_with_election_in("MemberRemove", &mut cluster, &["--dead=m2"]);
     report.fails_with("it is safe to run this again");
     let removals = cluster.members[..2].iter().map(|member| calls(member, "MemberRemove"));
-    assert_eq!(removals.sum::<u64>(), 1);
+    assert_eq!(removals.sum::<f64>(), 1.0);
     let list = cluster.leader().etcdctl(&["member", "list"]);
     assert_eq!(list["members"].as_array().unwrap().len(), 3);
 }
@@ -45,7 +45,7 @@ fn fix_with_election_in(method: &str, cluster: &mut Cluster, flags: &[&str]) -> 
     thread::scope(|scope| {
         let doctor = scope.spawn(|| leader.doctor(&[&FIX, flags].concat()));
         until(method, || {
-            let was_called = calls(follower, method) > 0;
+            let was_called = calls(follower, method) > 0.0;
             // The leader gives a transfer up after its election timeout.
             request_transfer(leader, dead);
             was_called || doctor.is_finished()
@@ -55,6 +55,6 @@ fn fix_with_election_in(method: &str, cluster: &mut Cluster, flags: &[&str]) -> 
     })
 }
 
-fn calls(member: &Member, method: &str) -> u64 {
-    metric(member, &format!("grpc_server_started_total{{grpc_method=\"{method}\""))
+fn calls(member: &Member, method: &str) -> f64 {
+    member.metric(&format!("grpc_server_started_total{{grpc_method=\"{method}\""))
 }

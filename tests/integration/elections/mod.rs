@@ -6,7 +6,6 @@ mod dropped_proposals;
 mod every_command;
 
 use etcd_operator_test_etcd::Member;
-use etcd_operator_test_etcd::http::Server;
 use etcd_operator_test_etcd::wait::until;
 
 const QUOTA: &str = "--quota-backend-bytes=8000000";
@@ -16,15 +15,6 @@ const FIX: [&str; 2] = ["--fix", "--yes"];
 /// pages that the repair needs no compaction.
 fn fill_database(leader: &Member) {
     leader.put_all(std::iter::repeat("churn".to_owned()), 20_000);
-}
-
-/// The value of the first metric whose line starts with this text.
-fn metric(member: &Member, prefix: &str) -> u64 {
-    let certificate = member.pki().join("client.crt");
-    let server = Server { url: &member.url, certificate: Some(&certificate) };
-    let page = server.get("/metrics").unwrap().body;
-    let line = page.lines().find(|line| line.starts_with(prefix)).unwrap();
-    line.rsplit(' ').next().unwrap().parse().unwrap()
 }
 
 /// Waits until a leader has handed over. Unlike `Cluster::move_leader`, this accepts that a command

@@ -79,8 +79,19 @@ impl Member {
         std::iter::from_fn(connect).collect()
     }
 
+    /// How many connections the proxy has accepted, including those that are closed.
+    pub fn accepted_connections(&self) -> usize {
+        self.connections.lock().unwrap().len()
+    }
+
     pub fn cut_connections(&self) {
-        for connection in self.connections.lock().unwrap().iter().filter_map(Weak::upgrade) {
+        self.cut_connections_after(0);
+    }
+
+    /// Cuts all connections but the first `spared` that the proxy has accepted.
+    pub fn cut_connections_after(&self, spared: usize) {
+        let connections = self.connections.lock().unwrap();
+        for connection in connections.iter().skip(spared).filter_map(Weak::upgrade) {
             let _ = connection.shutdown(Shutdown::Both);
         }
     }

@@ -9,6 +9,7 @@ mod local;
 mod overload;
 mod slow;
 mod socket;
+mod stream_limit;
 mod streams;
 mod tls;
 mod trust;

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::atomic::Ordering;
 
-use etcd_operator_test_etcd::{Member, http::Server};
+use etcd_operator_test_etcd::Member;
 use futures::StreamExt as _;
 use rustix::process::Signal;
 
@@ -59,16 +59,7 @@ impl fmt::Display for Counts {
 }
 
 fn transactions(member: &Member) -> f64 {
-    metric_of_etcd(member, r#"grpc_server_started_total{grpc_method="Txn""#)
-}
-
-/// The value of the first series that begins with this text.
-pub fn metric_of_etcd(member: &Member, series: &str) -> f64 {
-    let certificate = member.pki().join("client.crt");
-    let server = Server { url: &member.url, certificate: Some(&certificate) };
-    let metrics = server.get("/metrics").unwrap().body;
-    let line = metrics.lines().find(|line| line.starts_with(series)).unwrap();
-    line.rsplit(' ').next().unwrap().parse().unwrap()
+    member.metric(r#"grpc_server_started_total{grpc_method="Txn""#)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

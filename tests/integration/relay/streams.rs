@@ -6,8 +6,7 @@ use etcd_client::{GetOptions, WatchOptions};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
-use super::harness::{Etcdctl, Relay, client, cluster, cluster_of, create, move_leader, watching};
-use super::overload::metric_of_etcd;
+use super::harness::{Etcdctl, Relay, client, cluster, cluster_of, create, move_leader};
 use crate::keeper::common::{Bed, PATIENCE, etcd_bin, kill, other_etcd, wait_for};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -177,41 +176,5 @@ async fn a_streamed_list_is_relayed_and_an_older_etcd_makes_its_client_fall_back
                 assert!(!can_stream && format!("{error:?}").contains("Unimplemented"), "{error}")
             }
         }
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs etcd"]
-async fn more_watches_than_a_connection_to_etcd_allows_get_their_events() {
-    for transport in ["tls", "socket"] {
-        let bed = Bed::new();
-        let mut member = cluster(&bed, 1, &["--max-concurrent-streams=10"]).remove(0);
-        let mut relay = Relay::started(&bed, "n0", &member.url);
-        if transport == "socket" {
-            relay.give_socket(&mut member);
-            relay.take_over(&member);
-            relay.until("it uses the socket", |relay| {
-                relay.log().contains(r#""is_on_socket":true"#) && relay.status().home.is_some()
-            });
-        }
-        let etcd = client(&bed, &relay.url()).await;
-        let watch_and_write = || async {
-            let open = |mut etcd: etcd_client::Client| async move { watching(&mut etcd).await };
-            let watches = JoinSet::from_iter((0..35).map(|_| open(etcd.clone()))).join_all().await;
-            etcd.clone().put("/any", "value", None).await.unwrap();
-            for mut watch in watches {
-                assert_eq!(watch.message().await.unwrap().unwrap().events().len(), 1);
-            }
-        };
-        let further_connections = || relay.log().matches("another connection for watches").count();
-
-        tokio::time::timeout(PATIENCE, watch_and_write()).await.expect(transport);
-        assert_eq!(further_connections(), 3, "{transport}");
-
-        let open_streams =
-            || metric_of_etcd(&member.etcd, "etcd_debugging_mvcc_watch_stream_total");
-        relay.until("the watches have ended", |_| open_streams() == 0.0);
-        tokio::time::timeout(PATIENCE, watch_and_write()).await.expect(transport);
-        assert_eq!(further_connections(), 3, "{transport}: the connections are used again");
     }
 }

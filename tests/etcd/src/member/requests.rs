@@ -6,6 +6,7 @@ use std::time::Duration;
 use etcd_client::{Client, GetOptions};
 use serde_json::Value;
 
+use crate::http::Server;
 use crate::wait::wait_for;
 use crate::{Member, etcd_bin, pki};
 
@@ -51,6 +52,15 @@ impl Member {
     /// Its member ID.
     pub fn id(&self) -> u64 {
         self.status()["header"]["member_id"].as_u64().unwrap()
+    }
+
+    /// The value of its first series that begins with this text.
+    pub fn metric(&self, series: &str) -> f64 {
+        let certificate = self.pki().join("client.crt");
+        let server = Server { url: &self.url, certificate: Some(&certificate) };
+        let metrics = server.get("/metrics").unwrap().body;
+        let line = metrics.lines().find(|line| line.starts_with(series)).unwrap();
+        line.rsplit(' ').next().unwrap().parse().unwrap()
     }
 
     /// Makes calls with a client that never retries. It blocks, so an async test cannot use it.
