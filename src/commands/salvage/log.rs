@@ -39,6 +39,8 @@ pub(crate) struct Log<'a> {
     pub(crate) auth: AuthUse,
     /// From the first to the last revision whose put is matched with an entry.
     pub(crate) matched_revisions: Option<Revisions>,
+    /// The first revision that a record shows to be later than the log's last entry.
+    first_revision_after_end: Option<i64>,
     writes: HashMap<Digest, Write>,
     /// Whether every put names its value.
     has_all_values: bool,
@@ -98,6 +100,7 @@ impl<'a> Log<'a> {
             leases: Leases::default(),
             auth: AuthUse::default(),
             matched_revisions: None,
+            first_revision_after_end: None,
             writes: HashMap::new(),
             has_all_values: true,
         };
@@ -113,6 +116,7 @@ impl<'a> Log<'a> {
         log.add_alarms(&alarm_requests, buckets);
         log.leases.ttls.extend(sources.iter().flat_map(|pages| &pages.lease_ttls));
         log.match_records(sources);
+        log.first_revision_after_end = log.find_revision_after_end(sources);
         Ok(log)
     }
 
@@ -151,6 +155,21 @@ impl<'a> Log<'a> {
             .filter_map(|(_, write)| write.equal_records)
             .filter(|revisions| revisions.count() == 1)
             .reduce(Revisions::spanning);
+    }
+
+    /// Finds the first put that follows all matched puts, and that no entry has.
+    fn find_revision_after_end(&self, sources: &[&Pages]) -> Option<i64> {
+        if !self.has_all_values || self.has_gaps() {
+            return None;
+        }
+        let last_matched = self.matched_revisions.map_or(0, |matched| matched.last);
+        let is_later = |revision: i64| revision > last_matched && self.starts_before(revision);
+        let is_intact_put = |record: &&Record| {
+            !record.is_deletion() && !record.is_revision_bump() && !record.may_be_torn()
+        };
+        let puts = sources.iter().flat_map(|pages| &pages.records).filter(is_intact_put);
+        let unlogged = puts.filter(|put| is_later(put.revision) && !self.has(put));
+        unlogged.map(|put| put.revision).min()
     }
 
     /// The request of an entry. One that cannot be decoded is of etcd's v2 API, and counts as empty.
@@ -194,6 +213,12 @@ impl<'a> Log<'a> {
             || self.matched_revisions.is_some_and(|matched| matched.first < revision)
     }
 
+    /// Whether the log is known to have ended before a revision was written. A replay from that
+    /// revision would repeat older entries, whose values would replace newer ones.
+    pub(crate) fn ends_before(&self, revision: i64) -> bool {
+        self.first_revision_after_end.is_some_and(|first| first <= revision)
+    }
+
     /// Whether the log has puts, and no file has a record of any of them.
     pub(crate) fn has_only_unmatched_puts(&self) -> bool {
         let puts = || self.writes.iter().filter(|(digest, _)| !digest.is_deletion());
@@ -202,9 +227,11 @@ impl<'a> Log<'a> {
 
     /// The entry that wrote a record, if no other entry and no other revision has the same write.
     pub(crate) fn writer_of(&self, record: &Record) -> Option<Position> {
-        // A tombstone that may be older than the log is not matched. The entry may be a second
-        // deletion of the same key, which deleted nothing and so left no record of its own.
-        if record.is_deletion() && !self.starts_before(record.revision) {
+        // A tombstone that may be older than the log, or that is newer, is not matched. The entry
+        // may be another deletion of the same key, which deleted nothing and so left no record.
+        let is_within_log =
+            self.starts_before(record.revision) && !self.ends_before(record.revision);
+        if record.is_deletion() && !is_within_log {
             return None;
         }
         let write = self.writes.get(&record.digest)?;

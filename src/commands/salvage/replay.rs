@@ -191,7 +191,9 @@ impl<'run, 'a> Replay<'run, 'a> {
             let passed = self.findings.next_entries.values().next_back().copied().unwrap_or(0);
             alignment = align::find(&mut self.keys, self.evidence, passed)?;
         }
-        let needs_alignment = alignment.is_none() && self.findings.ends_at.is_none();
+        let has_log_ended =
+            self.findings.ends_at.is_some() || self.evidence.log.ends_before(self.keys.revision);
+        let needs_alignment = alignment.is_none() && !has_log_ended;
         if needs_alignment && let Some(&next) = hints.get(&self.keys.revision) {
             let hinted = Alignment { next, certainty: Certainty::Guessed, backup_revision: None };
             self.follow_log(hinted)?;

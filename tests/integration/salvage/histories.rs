@@ -352,6 +352,48 @@ fn a_log_that_ends_before_a_compaction_does_not_bring_a_deleted_key_back() {
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_log_that_has_lost_its_end_does_not_overwrite_a_later_value() {
+    let story = Story::start();
+    // This request deletes nothing, but looks like the writer of the last revision.
+    story.delete("range/0", DeleteOptions::new());
+    story.put("changed", 1);
+    let short_log = story.power_cut("short-log");
+    story.put("lost", 200);
+    story.put("range", 1);
+    story.put("changed", 1);
+    let backup = story.compacted_backup("compacted");
+    story.delete("range/", DeleteOptions::new().with_prefix());
+    let stored = story.backup("commit");
+    let data = short_log.with_database_of(&story.power_cut("cut")).without_pages_of("lost/0");
+
+    let alone = data.salvage(None);
+    let (keys, _) = served(&Program::new(&etcd_bin("etcd")), &alone.out, &[]).unwrap();
+    let changed = b"changed/0".as_slice();
+    assert!(keys[changed] == stored.state.0[changed], "{}", alone.json);
+    data.salvage(Some(&backup)).has_state_of(&stored).doubts(&["LogNotReplayed"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_log_that_has_lost_its_end_does_not_overwrite_a_value_that_only_the_backup_has() {
+    let story = Story::start();
+    // This is the last key of the range below.
+    story.delete("range/99", DeleteOptions::new());
+    story.put("changed", 1);
+    let short_log = story.power_cut("short-log");
+    story.put("changed", 1);
+    (0..200).for_each(|number| assert!(story.create(&format!("range/{number}"))));
+    story.compact();
+    story.delete("range/", DeleteOptions::new().with_prefix());
+    let backup = story.backup("backup");
+    // Only tombstones are left, so the member's files do not show that the log ends earlier.
+    let data = short_log.with_database_of(&story.power_cut("cut")).without_pages_of("created");
+
+    data.salvage(Some(&backup)).has_state_of(&backup).calls_backup("Continued");
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_log_with_denied_requests_does_not_hide_a_lost_page() {
     let mut story = Story::start();
     let Users { root, mut app } = story.etcd.enable_authentication(&story.program);
