@@ -157,7 +157,8 @@ impl<'a> Log<'a> {
             .reduce(Revisions::spanning);
     }
 
-    /// Finds the first put that follows all matched puts, and that no entry has.
+    /// Finds a put that follows all matched puts, and that no entry has. With a gap, or with a put
+    /// that keeps its key's value, the lack of an entry shows nothing.
     fn find_revision_after_end(&self, sources: &[&Pages]) -> Option<i64> {
         if !self.has_all_values || self.has_gaps() {
             return None;
@@ -169,7 +170,12 @@ impl<'a> Log<'a> {
         };
         let puts = sources.iter().flat_map(|pages| &pages.records).filter(is_intact_put);
         let unlogged = puts.filter(|put| is_later(put.revision) && !self.has(put));
-        unlogged.map(|put| put.revision).min()
+        let (saved, stored): (Vec<&Record>, Vec<&Record>) =
+            unlogged.partition(|put| put.origin == Origin::Backup);
+        // The database has no checksums, so one such put may only have a damaged value.
+        let first_name = stored.first().map(|put| put.name());
+        let second_stored = stored.iter().find(|put| Some(put.name()) != first_name);
+        saved.first().into_iter().chain(second_stored).map(|put| put.revision).min()
     }
 
     /// The request of an entry. One that cannot be decoded is of etcd's v2 API, and counts as empty.
@@ -227,11 +233,9 @@ impl<'a> Log<'a> {
 
     /// The entry that wrote a record, if no other entry and no other revision has the same write.
     pub(crate) fn writer_of(&self, record: &Record) -> Option<Position> {
-        // A tombstone that may be older than the log, or that is newer, is not matched. The entry
-        // may be another deletion of the same key, which deleted nothing and so left no record.
-        let is_within_log =
-            self.starts_before(record.revision) && !self.ends_before(record.revision);
-        if record.is_deletion() && !is_within_log {
+        // A tombstone that may be older than the log is not matched. The entry may be a second
+        // deletion of the same key, which deleted nothing and so left no record of its own.
+        if record.is_deletion() && !self.starts_before(record.revision) {
             return None;
         }
         let write = self.writes.get(&record.digest)?;

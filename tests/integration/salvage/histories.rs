@@ -394,6 +394,57 @@ fn a_log_that_has_lost_its_end_does_not_overwrite_a_value_that_only_the_backup_h
 
 #[test]
 #[ignore = "needs etcd"]
+fn a_log_that_ends_with_an_earlier_deletion_than_its_database_is_not_complete() {
+    for later_puts in [0, 5] {
+        let story = Story::start();
+        story.put("logged", 5);
+        story.delete("logged/0", DeleteOptions::new());
+        let short_log = story.power_cut("short-log");
+        story.put("stored", later_puts);
+        story.delete("logged/1", DeleteOptions::new());
+        let stored = story.backup("commit");
+        let data = short_log.with_database_of(&story.power_cut("cut"));
+        data.salvage(None).has_state_of(&stored).doubts(&["LogNotReplayed"]);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_log_that_ends_with_a_revocation_before_a_deletion_of_its_database_is_not_complete() {
+    let story = Story::start();
+    story.put("logged", 5);
+    // The lease has no keys, but its revocation looks like the writer of any tombstone.
+    let lease = story.call(async |mut etcd| etcd.lease_grant(3600, None).await).unwrap().id();
+    story.call(async |mut etcd| etcd.lease_revoke(lease).await).unwrap();
+    let short_log = story.power_cut("short-log");
+    story.delete("logged/0", DeleteOptions::new());
+    let stored = story.backup("commit");
+    let data = short_log.with_database_of(&story.power_cut("cut"));
+    data.salvage(None).has_state_of(&stored).doubts(&["LogNotReplayed"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn one_damaged_value_does_not_pass_for_the_end_of_the_log() {
+    let story = Story::start();
+    story.put("old", 200);
+    let first = story.backup("first");
+    let story = story.restore(&first, &[]);
+    story.put("new", 3);
+    assert!(story.create("damaged"));
+    story.delete("new/0", DeleteOptions::new());
+    story.backup("commit");
+    let database = story.power_cut("committed");
+    story.put("only-in-log", 1);
+    let data = story.power_cut("cut").with_database_of(&database).without_pages_of("old/0");
+
+    let result = data.with_damage_at("created", |value| value[0] ^= 1).salvage(None);
+    let (keys, _) = served(&Program::new(&etcd_bin("etcd")), &result.out, &[]).unwrap();
+    assert!(keys.contains_key(b"only-in-log/0".as_slice()), "{}", result.json);
+}
+
+#[test]
+#[ignore = "needs etcd"]
 fn a_log_with_denied_requests_does_not_hide_a_lost_page() {
     let mut story = Story::start();
     let Users { root, mut app } = story.etcd.enable_authentication(&story.program);

@@ -46,6 +46,9 @@ pub(super) fn find(
     evidence: &Evidence<'_>,
     passed: Position,
 ) -> io::Result<Option<Alignment>> {
+    if evidence.log.ends_before(keys.revision) {
+        return Ok(None);
+    }
     if let Some(alignment) = by_content(keys, evidence, passed) {
         return Ok(Some(alignment));
     }
@@ -149,7 +152,9 @@ fn by_applied_index(revision: i64, evidence: &Evidence<'_>) -> io::Result<Option
     let limit = index_since_restore(evidence).unwrap_or(u64::MAX);
     let Some(applied) = indexes.filter(|index| *index <= limit).max() else { return Ok(None) };
     let next = log.position_after(applied);
-    if !may_be_last_write_before(next, newest, log)? {
+    let has_applied_entry =
+        next.checked_sub(1).and_then(|last| log.index_at(last)) == Some(applied);
+    if !has_applied_entry || !may_be_last_write_before(next, newest, log)? {
         return Ok(None);
     }
     let certainty = certainty(next - 1, revision, evidence);
