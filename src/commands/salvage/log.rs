@@ -157,8 +157,8 @@ impl<'a> Log<'a> {
             .reduce(Revisions::spanning);
     }
 
-    /// Finds a put that follows all matched puts, and that no entry has. With a gap, or with a put
-    /// that keeps its key's value, the lack of an entry shows nothing.
+    /// Finds the revision of a put that is newer than all matched puts, and is missing from the log.
+    /// A gap in the log, or a put with `ignore_value`, could also explain that, so nothing is found then.
     fn find_revision_after_end(&self, sources: &[&Pages]) -> Option<i64> {
         if !self.has_all_values || self.has_gaps() {
             return None;
@@ -170,12 +170,12 @@ impl<'a> Log<'a> {
         };
         let puts = sources.iter().flat_map(|pages| &pages.records).filter(is_intact_put);
         let unlogged = puts.filter(|put| is_later(put.revision) && !self.has(put));
-        let (saved, stored): (Vec<&Record>, Vec<&Record>) =
+        let (in_backup, in_database): (Vec<&Record>, Vec<&Record>) =
             unlogged.partition(|put| put.origin == Origin::Backup);
         // The database has no checksums, so one such put may only have a damaged value.
-        let first_name = stored.first().map(|put| put.name());
-        let second_stored = stored.iter().find(|put| Some(put.name()) != first_name);
-        saved.first().into_iter().chain(second_stored).map(|put| put.revision).min()
+        let first_name = in_database.first().map(|put| put.name());
+        let second_in_database = in_database.iter().find(|put| Some(put.name()) != first_name);
+        in_backup.first().into_iter().chain(second_in_database).map(|put| put.revision).min()
     }
 
     /// The request of an entry. One that cannot be decoded is of etcd's v2 API, and counts as empty.
@@ -198,8 +198,19 @@ impl<'a> Log<'a> {
     }
 
     /// The position of the first entry with a higher index.
-    pub(crate) fn position_after(&self, index: u64) -> Position {
+    fn position_after(&self, index: u64) -> Position {
         self.entries.all.partition_point(|entry| entry.index <= index)
+    }
+
+    /// The position at which the log continues a database with this applied index. It is `None`
+    /// unless the log has the applied entry, or starts right after that entry.
+    pub(crate) fn continuation_of(&self, applied: u64) -> Option<Position> {
+        let next = self.position_after(applied);
+        let is_continued = match next.checked_sub(1) {
+            Some(previous) => self.index_at(previous) == Some(applied),
+            None => self.index_at(next).is_some_and(|first| first - 1 == applied),
+        };
+        is_continued.then_some(next)
     }
 
     /// Whether entries are lost between this one and the readable one before it.

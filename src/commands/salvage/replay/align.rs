@@ -123,14 +123,7 @@ fn before_first_write(
     }
     let root = database.pages.current_root().filter(|root| database.leads_to_newest_record(root));
     let Some(applied) = root.and_then(|root| root.applied_index) else { return Ok(None) };
-    let next = log.position_after(applied);
-    let log_continues_database = match next.checked_sub(1) {
-        Some(previous) => log.index_at(previous) == Some(applied),
-        None => log.index_at(next).is_some_and(|first| first - 1 == applied),
-    };
-    if !log_continues_database {
-        return Ok(None);
-    }
+    let Some(next) = log.continuation_of(applied) else { return Ok(None) };
     for position in 0..next {
         let request = log.request(position)?;
         if log.has_gap_before(position) || !changes_of(&request, position, keys, log)?.is_empty() {
@@ -151,10 +144,8 @@ fn by_applied_index(revision: i64, evidence: &Evidence<'_>) -> io::Result<Option
     let indexes = roots.filter_map(|root| root.applied_index);
     let limit = index_since_restore(evidence).unwrap_or(u64::MAX);
     let Some(applied) = indexes.filter(|index| *index <= limit).max() else { return Ok(None) };
-    let next = log.position_after(applied);
-    let has_applied_entry =
-        next.checked_sub(1).and_then(|last| log.index_at(last)) == Some(applied);
-    if !has_applied_entry || !may_be_last_write_before(next, newest, log)? {
+    let Some(next) = log.continuation_of(applied) else { return Ok(None) };
+    if !may_be_last_write_before(next, newest, log)? {
         return Ok(None);
     }
     let certainty = certainty(next - 1, revision, evidence);
