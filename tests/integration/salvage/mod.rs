@@ -4,5 +4,7 @@ mod commands;
 mod cuts;
 mod etcd;
 mod histories;
+mod short_log;
+mod story;
 mod verify;
 mod workload;
