@@ -5,6 +5,7 @@ pub mod boot_command;
 pub mod cluster;
 pub mod condition;
 pub mod extra_args;
+pub mod growth;
 pub mod keys;
 pub mod member;
 pub mod quantity;
