@@ -83,7 +83,7 @@ pub struct Meta {
     /// Whether it is a finished Job with a time to live.
     pub(crate) expires: bool,
     /// Whether its deletion has begun, or the uninstallation of the release that it stores.
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_terminating: bool,
     /// A digest of all that is neither status nor bookkeeping.
     #[serde(skip)]

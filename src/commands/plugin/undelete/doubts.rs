@@ -145,7 +145,9 @@ mod tests {
             former_history: has_gap.then(|| serde_json::from_value(former).unwrap()),
             ..Answer::default()
         };
-        let deletions = &journal.changes().deletions;
+        // The plugin gets the deletions as JSON, from the pod that reads the backup.
+        let sent = serde_json::to_string(&journal.changes().deletions).unwrap();
+        let deletions: &Vec<Deletion> = &serde_json::from_str(&sent).unwrap();
         Doubts::of(&Chosen { query: &query, span, deletions, has_copy_ended: false }, &answer)
     }
 
