@@ -60,9 +60,9 @@ rules:
   - apiGroups: [etcd.database.coreos.com]
     resources: [etcdmembers]
     verbs: [get, list, watch, create, update]
-  # spec.size of an adopted kubeadm cluster follows its members.
+  # spec.size follows the members of an adopted cluster, and the control plane of a cluster without a chosen size.
   - apiGroups: [etcd.database.coreos.com]
-    resources: [etcdclusters/scale]
+    resources: [etcdclusters, etcdclusters/scale]
     resourceNames: [kube-etcd]
     verbs: [patch]
   # The controller schedules backups and restores, and the agents carry them out.

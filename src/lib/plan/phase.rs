@@ -118,6 +118,7 @@ fn of_step(o: &Observed, step: &Step) -> PivotPhase {
         | Step::RollBack { .. }
         | Step::CancelRollOut { .. }
         | Step::SeatVoter { .. }
+        | Step::EvictKubeadmLearner { .. }
         | Step::BackUp { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }

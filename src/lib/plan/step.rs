@@ -122,6 +122,9 @@ pub enum Step {
     CancelKeeperUpgrade { node: NodeName },
     /// Give a seat to a voter that kubeadm's pod runs. Its keeper and its relay start and wait.
     SeatVoter { node: NodeName, member: MemberId },
+    /// Remove a learner that `kubeadm join` has added, and has not promoted.
+    #[strum(serialize = "Evict")]
+    EvictKubeadmLearner { member: MemberId },
     /// Have a node take and verify a backup.
     BackUp { node: NodeName },
     /// Have the keeper take a member over from kubeadm's pod.
@@ -219,6 +222,7 @@ impl Step {
             | Self::MoveLeader { .. }
             | Self::RemoveBoot { .. }
             | Self::Evict { .. }
+            | Self::EvictKubeadmLearner { .. }
             | Self::RemoveMember { .. } => true,
         }
     }
@@ -229,7 +233,7 @@ impl Step {
 pub enum RemovalCause {
     /// Its data is lost or corrupt.
     DataLost,
-    /// It has been down, together with its node, for too long.
+    /// It is down, and its node has been away for too long or was deleted.
     NodeLost,
     /// There are more members than `spec.size`.
     ScaleIn,

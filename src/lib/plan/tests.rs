@@ -13,6 +13,7 @@ mod clients;
 mod corruption;
 mod default_backup;
 mod eviction;
+mod growth;
 mod intents;
 mod joining;
 mod keeper_upgrade;
@@ -213,6 +214,7 @@ fn seat(n: usize) -> Seat {
         away_since: None,
         up_since: Some(EPOCH),
         is_leaving: false,
+        is_node_deleted: false,
         failed_drains: 0,
         recorded_revisions: 0,
     }

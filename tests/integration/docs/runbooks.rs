@@ -29,6 +29,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
             "EndpointsNotPublished",
             "EvictLearner",
             "GuardsNotApplied",
+            "SizeNotRaised",
             "KeysNotSaved",
             "PivotComplete",
             "Recovered",

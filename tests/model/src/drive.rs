@@ -95,6 +95,8 @@ pub enum Fault {
     AgentBack(usize),
     /// A node is cordoned or uncordoned.
     Cordon(usize),
+    /// A Node is deleted with its agent's pod, and the machine runs on.
+    DeleteNode(usize),
     /// A node becomes NotReady.
     NotReady(usize),
     /// The data of a node's member is gone, unless too few others have it.
@@ -318,6 +320,10 @@ impl Run {
                 let node = &mut world.nodes[node.min(last)];
                 node.cordoned = !node.cordoned;
             }
+            Fault::DeleteNode(node) => {
+                let node = &mut world.nodes[node.min(last)];
+                (node.is_deleted, node.agent_alive) = (true, false);
+            }
             Fault::NotReady(node) => world.nodes[node.min(last)].readiness = Readiness::NotReady,
             Fault::Wipe(node) => crate::nodes::wipe(world, node.min(last)),
             Fault::Starve(node) => {
@@ -374,6 +380,7 @@ impl Run {
             let node = &mut self.world.nodes[index];
             node.agent_alive = true;
             node.cordoned = false;
+            node.is_deleted = false;
             node.readiness = Readiness::Ready;
         }
         self.world.raft.slow.clear();

@@ -185,6 +185,7 @@ fn apply(
         | Step::Defragment { .. }
         | Step::DisarmNoSpace { .. }
         | Step::SeatVoter { .. }
+        | Step::EvictKubeadmLearner { .. }
         | Step::BackUp { .. }
         | Step::AdoptMember { .. }
         | Step::ReleaseMember { .. }

@@ -69,7 +69,9 @@ impl Explored {
                     (0..world.nodes.len()).map(|node| Action::Fault(Fault::FlipBits(node))),
                 );
             }
-            Self::After(Change::Size(_)) | Self::Pivot | Self::Bootstrap => {}
+            Self::After(Change::Size(_) | Change::DeletedNode(_))
+            | Self::Pivot
+            | Self::Bootstrap => {}
         }
         let size = world.api.spec.size;
         actions.extend(
@@ -103,6 +105,8 @@ pub enum Change {
     Pod(Pod),
     /// A node gets another address.
     Address(Target),
+    /// A Node is deleted while its member runs. The fault that follows may be its reset.
+    DeletedNode(Target),
     /// Bits flip in a member's database.
     FlippedBits {
         /// The member.
@@ -136,6 +140,7 @@ pub(crate) fn apply_change(run: &mut Run, change: Change) {
         Change::Settings => run.happen(&Event::Edit(Edit::Settings(1))),
         Change::Pod(pod) => run.happen(&Event::Edit(Edit::Pod(pod))),
         Change::Address(of) => run.happen(&Event::Fault(Fault::Moves(node_of(run, of)))),
+        Change::DeletedNode(of) => run.happen(&Event::Fault(Fault::DeleteNode(node_of(run, of)))),
         Change::FlippedBits { of, alarm } => {
             run.world.raft.alarms_name = alarm == Alarm::Named;
             run.world.raft.compares_with_each = true;

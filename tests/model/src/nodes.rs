@@ -30,6 +30,8 @@ pub struct Node {
     pub on_since: Option<Ms>,
     /// `spec.unschedulable`.
     pub cordoned: bool,
+    /// Whether its Node was deleted. The kubelet registers again when it starts.
+    pub is_deleted: bool,
     /// Its Ready condition.
     pub readiness: Readiness,
     /// Whether its agent runs (when the node does).
@@ -88,6 +90,7 @@ impl Node {
             name: name(index),
             on_since: Some(0),
             cordoned: false,
+            is_deleted: false,
             readiness: Readiness::NoNetworkYet,
             agent_alive: true,
             moved: false,
@@ -430,6 +433,9 @@ pub fn power_on(world: &mut World, index: usize) {
     let now = world.now;
     let Some(node) = world.nodes.get_mut(index).filter(|n| n.on_since.is_none()) else { return };
     node.on_since = Some(now);
+    if std::mem::take(&mut node.is_deleted) {
+        node.agent_alive = true;
+    }
     for server in world.servers.iter_mut().filter(|s| s.node == index) {
         server.power_on(now + KUBELET_START_MS);
     }

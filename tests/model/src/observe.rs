@@ -120,6 +120,7 @@ pub fn observe(
             .iter()
             .zip(&api.evicted)
             .zip(&api.evictions)
+            .filter(|((n, _), _)| !n.is_deleted)
             .map(|((n, evicted), count)| node(n, *evicted, *count))
             .collect(),
         seats: seats.iter().map(|s| seat(world, controller, s, (api.settings, api.pod))).collect(),
@@ -208,6 +209,7 @@ fn seat(world: &World, controller: &Controller, seat: &SeatObject, wanted: (u8, 
         away_since: controller.absences.away_since(&seat.node),
         up_since: seat.ordered.and_then(|id| world.raft.up_since(id)).map(time),
         is_leaving: is_away(world, seat.node) || world.nodes[seat.node].cordoned,
+        is_node_deleted: world.nodes[seat.node].is_deleted,
         // A drain takes no time here. Failed ones are covered by `tests/simulation`.
         failed_drains: 0,
         recorded_revisions: 0,
@@ -301,7 +303,7 @@ fn note_down(world: &World, controller: &mut Controller, etcd: &Etcd) {
 /// The node's Lease expires without power.
 pub(crate) fn is_away(world: &World, node: usize) -> bool {
     let node = &world.nodes[node];
-    node.on_since.is_none() || node.readiness == Readiness::NotReady
+    node.on_since.is_none() || node.is_deleted || node.readiness == Readiness::NotReady
 }
 
 fn health(world: &World, listed: &Listed, before: &BTreeMap<MemberId, u64>) -> EtcdHealth {

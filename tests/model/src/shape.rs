@@ -75,6 +75,7 @@ impl<H: Hasher> Shape<'_, H> {
             self.put(&(
                 node.moved,
                 node.cordoned,
+                node.is_deleted,
                 node.readiness,
                 node.agent_alive,
                 node.keeper.is_some(),

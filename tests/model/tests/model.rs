@@ -193,6 +193,17 @@ fn scaling_and_replacement_survive_faults() {
 }
 
 #[test]
+#[ignore = "long"]
+fn the_member_of_a_deleted_node_is_replaced_despite_faults() {
+    let reached = survive(after(&[
+        (4, 3, 2, Change::DeletedNode(Target::Leader)),
+        (4, 3, 2, Change::DeletedNode(Target::Follower)),
+        (3, 2, 2, Change::DeletedNode(Target::Leader)),
+    ]));
+    assert_reached(&reached, &["AssignSeats", "RemoveMember", "Promote"]);
+}
+
+#[test]
 #[ignore = "soak"]
 fn new_settings_are_rolled_out_despite_faults() {
     let jobs = || {

@@ -18,7 +18,7 @@ pub(crate) fn unseat_removed(o: &Observed, members: &[ListedMember]) -> Option<P
 pub(crate) fn remove_deleted(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let kubeadm = o.kubeadm.as_ref().filter(|kubeadm| !kubeadm.is_cluster_api)?;
     let is_dead = |seat: &&Seat| {
-        kubeadm.deleted.contains(&seat.node)
+        seat.is_node_deleted
             && seat.down_since.is_some_and(|since| o.now.since(since) >= kubeadm.settle)
     };
     o.seats.iter().filter(is_dead).find_map(|seat| {
@@ -26,6 +26,17 @@ pub(crate) fn remove_deleted(o: &Observed, members: &[ListedMember]) -> Option<P
         let is_safe = may_remove(members, member.id) && members.iter().any(leads);
         is_safe.then(|| remove_member(seat, member, RemovalCause::NodeLost))
     })
+}
+
+/// Removes a learner that a failed `kubeadm join` has left. etcd accepts only one learner, so that
+/// one would block every later join (kubernetes/kubeadm#3269). kubeadm itself gives up after 2 min.
+pub(crate) fn evict_abandoned(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
+    let kubeadm = o.kubeadm.as_ref().filter(|it| it.goal == Goal::Adopt && !it.is_cluster_api)?;
+    let learner =
+        members.iter().find(|member| member.is_learner && seat_of(o, member).is_none())?;
+    let is_abandoned = o.now.since(kubeadm.changed_at) >= o.learner_timeout;
+    (is_abandoned && may_remove(members, learner.id))
+        .then_some(Plan::Do(Step::EvictKubeadmLearner { member: learner.id }))
 }
 
 /// Waits while kubeadm has a member that has no seat yet. Nothing is added or restarted beside it.

@@ -112,7 +112,7 @@ pub(crate) fn seat_voters(o: &Observed, members: &[ListedMember]) -> Option<Plan
     unseated.find_map(|node| {
         let member = members.iter().find(|it| it.peer_urls.contains(&node.peer_url))?;
         let is_of_other_node =
-            |seat: &Seat| seat.ordered == Some(member.id) && !kubeadm.deleted.contains(&seat.node);
+            |seat: &Seat| seat.ordered == Some(member.id) && !seat.is_node_deleted;
         if o.seats.iter().any(is_of_other_node) {
             return None;
         }

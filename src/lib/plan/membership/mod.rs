@@ -5,6 +5,7 @@ pub mod address;
 pub(crate) mod bootstrap;
 pub mod confirm;
 pub(crate) mod evict;
+pub mod growth;
 pub mod numbering;
 pub(crate) mod placement;
 pub(crate) mod progress;

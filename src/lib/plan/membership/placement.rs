@@ -67,7 +67,7 @@ pub(crate) fn causes(o: &Observed) -> Option<String> {
 }
 
 /// The first reason why a node cannot get a seat, to follow its name in a sentence.
-fn cause(o: &Observed, node: &Node) -> Option<String> {
+pub(crate) fn cause(o: &Observed, node: &Node) -> Option<String> {
     let cause = match (node.readiness, &node.obstacle) {
         (Readiness::NotReady, _) => "is not Ready",
         // During a pivot a node may lack its network add-on, which is installed later.

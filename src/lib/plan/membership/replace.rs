@@ -1,7 +1,8 @@
 //! Decides which voter is lost, and when it is removed (see `docs/design/membership.md`).
 //!
 //! A member that is slow, paused or partitioned is not lost. It is lost if its keeper reports that
-//! the data is gone, or if both it and its node have been down for long enough.
+//! the data is gone, if both it and its node have been down for long enough, or if it is silent and
+//! an administrator has deleted its Node.
 //!
 //! On the same node the peer URL is taken, so the lost member is removed first. Another node first
 //! gets a seat and checks its image, certificates and disk. Then its learner is added and catches
@@ -13,10 +14,12 @@ use etcd_operator_types::Timestamp;
 
 use crate::base::quorum::{is_healthy, may_remove, takes_a_learner};
 use crate::base::{
-    has_corrupt_data, has_lost_data, is_prepared, leads, listed, remove_member, remove_none_yet,
-    seated,
+    has_corrupt_data, has_lost_data, is_prepared, leads, listed, may_be_back_soon, remove_member,
+    remove_none_yet, seated,
 };
-use crate::{HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, Stores, WaitFor};
+use crate::{
+    EtcdHealth, HoldReason, ListedMember, Observed, Plan, RemovalCause, Seat, Step, Stores, WaitFor,
+};
 
 /// Removes a lost voter, if that must precede its replacement.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
@@ -89,15 +92,25 @@ fn voters<'a>(
 }
 
 /// The one voter that another node should replace, because it and its node have been down for long
-/// enough.
+/// enough, or because it is silent and its Node was deleted.
 pub(crate) fn lost<'a>(
     o: &'a Observed,
     members: &'a [ListedMember],
 ) -> Option<(&'a Seat, &'a ListedMember)> {
     let is_long =
         |since: Option<Timestamp>| since.is_some_and(|at| o.now.since(at) >= o.replace_after);
+    // The member of a Node that was deleted by mistake still responds. In an adopted cluster,
+    // kubeadm adds the successor.
+    let is_given_up = |seat: &Seat, m: &ListedMember| {
+        seat.is_node_deleted
+            && o.kubeadm.is_none()
+            && m.health == EtcdHealth::Unknown
+            && seat.down_since.is_some()
+            && !may_be_back_soon(o, seat, m)
+    };
     let is_lost = |(seat, m): &(&Seat, &ListedMember)| {
         !is_healthy(m) && is_long(seat.down_since) && is_long(seat.away_since)
+            || is_given_up(seat, m)
     };
     voters(o, members).filter(is_lost).min_by_key(|(seat, _)| &seat.node)
 }

@@ -164,7 +164,8 @@ fn obstacle(
     let seen = if is_overruled(HoldReason::ToleranceTooLow) { members.to_vec() } else { seen };
     let stays = reachability::stays(&seen, leaving.id);
     // An API server on a node that has been away for that long is lost together with its member.
-    let is_gone = seat.away_since.is_some_and(|at| o.now.since(at) >= o.replace_after);
+    let is_gone = seat.is_node_deleted && !is_healthy(leaving)
+        || seat.away_since.is_some_and(|at| o.now.since(at) >= o.replace_after);
     let needs = |a: &ApiServer| a.lists.contains(&leaving.id) && !(is_gone && a.node == seat.node);
     let lost = reachability::direct(o).find(|a| needs(a) && !a.lists.iter().any(&stays));
     if let Some(lost) = lost.filter(|_| !is_overruled(HoldReason::ApiServerWouldLoseEtcd)) {

@@ -4,16 +4,12 @@
 
 use crate::base::quorum::is_healthy;
 use crate::base::seated;
-use crate::{HoldReason, ListedMember, Observed, Plan, Seat};
+use crate::{HoldReason, ListedMember, Observed, Plan};
 
 /// The hold for the first healthy member that has no Node.
 pub(crate) fn plan(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
-    // A Node that is Ready, and only no longer matches the selector, may still have its agent.
-    let has_no_node = |seat: &Seat| {
-        seat.away_since.is_some() && o.nodes.iter().all(|node| node.name != seat.node)
-    };
     let (seat, member) =
-        seated(o, members).find(|(seat, member)| is_healthy(member) && has_no_node(seat))?;
+        seated(o, members).find(|(seat, member)| is_healthy(member) && seat.is_node_deleted)?;
     let message = format!(
         "member {} runs at {}, but its Node {} is gone, so no agent manages it, and its quorum \
          guard counts as down when other nodes are drained; if the machine has a new name, follow \

@@ -31,8 +31,6 @@ pub struct Kubeadm {
     pub is_over_loopback: bool,
     /// The control-plane nodes.
     pub nodes: Vec<KubeadmNode>,
-    /// The nodes that have a seat, but no Node object.
-    pub deleted: Vec<NodeName>,
     /// The backup before the first change.
     pub backup: Backup,
     /// When the members, the manifests or the kubelets were last seen to change.

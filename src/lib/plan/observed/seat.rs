@@ -48,6 +48,8 @@ pub struct Seat {
     pub away_since: Option<Timestamp>,
     /// Whether its node is cordoned, NotReady or deleted.
     pub is_leaving: bool,
+    /// Whether the API has no Node of that name.
+    pub is_node_deleted: bool,
     /// How many consecutive requests to stop its member the keeper has not carried out.
     pub failed_drains: u32,
     /// How many revisions the continuous backups on its node have. A restore reads only the nodes

@@ -8,7 +8,7 @@ use crate::membership::{evict, replace, scale_up, unmanaged};
 use crate::rollout::{keeper_upgrade, restart};
 use crate::{HoldReason, Observed, Plan, kubeadm};
 
-const STEP_RULES: [StepRule; 28] = [
+const STEP_RULES: [StepRule; 29] = [
     Decides(paused),
     Decides(kubeadm::preflight::before_etcd),
     Decides(etcd_unreachable),
@@ -21,6 +21,7 @@ const STEP_RULES: [StepRule; 28] = [
     Decides(keeper_upgrade::cancel),
     Decides(restart::cancel),
     Decides(kubeadm::membership::remove_deleted),
+    Decides(kubeadm::membership::evict_abandoned),
     Decides(kubeadm::membership::await_join),
     Decides(replace::plan),
     Decides(kubeadm::address::follow),

@@ -43,12 +43,14 @@ pub enum Rule {
     Learners,
     /// Configures and upgrades the relays: [`crate::rollout::relay`].
     Relays,
+    /// Raises `spec.size` with the control plane: [`crate::membership::growth`].
+    Growth,
     /// Changes etcd itself, one step at a time: [`crate::plan`], then [`crate::admission`].
     NextStep,
 }
 
 /// All rules, in the order in which they are tried, and when each applies.
-pub const RULES: [(Rule, When); 18] = [
+pub const RULES: [(Rule, When); 19] = [
     (Rule::Deletion, When::Leader),
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
@@ -69,6 +71,7 @@ pub const RULES: [(Rule, When); 18] = [
     (Rule::Pods, When::Managed),
     (Rule::Learners, When::Managed),
     (Rule::Relays, When::Managed),
+    (Rule::Growth, When::Managed),
     (Rule::NextStep, When::Always),
 ];
 

@@ -41,7 +41,6 @@ fn cluster(states: &[AdoptionState]) -> Observed {
         is_cluster_api: false,
         is_over_loopback: false,
         nodes: (1..).zip(states).map(node).collect(),
-        deleted: Vec::new(),
         backup: Backup::Taken,
         changed_at: EPOCH,
         requested_at: None,

@@ -252,11 +252,19 @@ fn a_size_raised_beside_a_lost_voter_uses_what_there_is() {
 }
 
 #[test]
-fn a_node_that_was_deleted_is_gone_too() {
+fn a_silent_member_whose_node_was_deleted_is_replaced_without_the_grace() {
     let mut o = away(4);
     o.nodes.remove(2);
+    (o.seats[2].down_since, o.seats[2].away_since) = (Some(NOW - secs(10)), Some(NOW));
+    waits(&o, WaitFor::VotersHealthy);
+    o.seats[2].is_node_deleted = true;
     does(&o, Step::AssignSeats { nodes: vec![name(4)] });
-    // But not while its member answers.
+    let mut prepared = o.clone();
+    prepared.seats.push(seat(4));
+    is_removed(&mut prepared, 3, NodeLost);
+    // But not while its member may only have missed a request, or answers.
+    o.seats[2].down_since = Some(NOW - secs(9));
+    waits(&o, WaitFor::VotersHealthy);
     member(&mut o, 3).health = follower();
     o.seats[2].down_since = None;
     holds(&o, HoldReason::MemberUnmanaged, "its Node cp3 is gone");
@@ -366,6 +374,6 @@ fn a_lost_voter_is_replaced_whatever_its_keeper_reported_last() {
 fn a_healthy_member_without_a_node_is_reported_and_never_removed() {
     let mut o = after_the_pivot(3);
     o.nodes.remove(2);
-    o.seats[2].away_since = Some(EPOCH);
+    (o.seats[2].away_since, o.seats[2].is_node_deleted) = (Some(EPOCH), true);
     holds(&o, HoldReason::MemberUnmanaged, "quorum guard");
 }

@@ -78,6 +78,7 @@ async fn run(
             apply::confirm::measure_learners(context, view, health, membership).await?
         }
         Rule::Relays => apply::relays::configure(context, view).await?,
+        Rule::Growth => apply::growth::run(context, view, state).await?,
         Rule::NextStep => return next_step(context, view, state).await.map(Some),
     };
     Ok(is_changed.then_some(End::CHANGED))

@@ -4,7 +4,7 @@ use etcd_operator_api::cluster::Intent;
 use etcd_operator_api::{EtcdCluster, EtcdClusterStatus};
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams, PostParams};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::find_named;
 use crate::context::Context;
@@ -54,22 +54,27 @@ pub(crate) fn has_finalizer(cluster: &EtcdCluster) -> bool {
 
 pub(crate) async fn add_finalizer(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let finalizers = [cluster.finalizers(), &[FINALIZER.to_owned()]].concat();
-    set_finalizers(context, cluster, &finalizers).await.map_err(api_error("setting the finalizer"))
+    merge(context, cluster, json!({"metadata": {"finalizers": finalizers}})).await
 }
 
 pub(crate) async fn remove_finalizer(context: &Context, cluster: &EtcdCluster) -> Result<()> {
     let mut finalizers = cluster.finalizers().to_vec();
     finalizers.retain(|finalizer| finalizer != FINALIZER);
-    set_finalizers(context, cluster, &finalizers).await.map_err(api_error("removing the finalizer"))
+    merge(context, cluster, json!({"metadata": {"finalizers": finalizers}})).await
 }
 
-/// This is a patch, so that the fields of a newer operator are kept.
-async fn set_finalizers(
+/// Changes these fields. This is a patch, so that the fields of a newer operator are kept.
+pub(crate) async fn merge(
     context: &Context,
     cluster: &EtcdCluster,
-    finalizers: &[String],
-) -> kube::Result<()> {
-    let metadata = json!({"finalizers": finalizers, "resourceVersion": cluster.resource_version()});
-    let patch = Patch::Merge(json!({"metadata": metadata}));
-    context.clusters().patch(&cluster.name_any(), &PatchParams::default(), &patch).await.map(drop)
+    mut fields: Value,
+) -> Result<()> {
+    if let Some(fields) = fields.as_object_mut()
+        && let Value::Object(metadata) = fields.entry("metadata").or_insert(json!({}))
+    {
+        metadata.insert("resourceVersion".into(), json!(cluster.resource_version()));
+    }
+    let (name, patch) = (cluster.name_any(), Patch::Merge(fields));
+    let patched = context.clusters().patch(&name, &PatchParams::default(), &patch).await;
+    patched.map(drop).map_err(api_error("changing the EtcdCluster"))
 }

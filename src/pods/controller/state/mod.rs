@@ -264,6 +264,7 @@ pub(crate) struct Reported {
     pub(crate) event: String,
     pub(crate) service_error: String,
     pub(crate) guards_error: String,
+    pub(crate) size_error: String,
     pub(crate) backup_error: String,
     pub(crate) clients: Vec<RemoteClient>,
     /// The reason for which the cluster is blocked, and since when.

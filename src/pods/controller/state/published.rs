@@ -46,6 +46,8 @@ pub(crate) struct Guards {
     pub(crate) is_frozen: bool,
     /// Whether some of the nodes no longer have a voter, so that no guard may be evicted.
     pub(crate) is_held: bool,
+    /// `spec.size`.
+    pub(crate) size: i32,
 }
 
 /// The image of the controller's own pod.

@@ -82,7 +82,6 @@ fn kubeadm(cluster: &Cluster) -> plan::Kubeadm {
         is_cluster_api: false,
         is_over_loopback: false,
         nodes: cluster.nodes.iter().enumerate().map(node).collect(),
-        deleted: Vec::new(),
         backup: plan::Backup::Taken,
         changed_at: Timestamp::EPOCH,
         requested_at: None,
@@ -156,6 +155,7 @@ fn seat(index: usize, node: &Node) -> Option<plan::Seat> {
         away_since: None,
         up_since: node.serves().then_some(Timestamp::EPOCH),
         is_leaving: false,
+        is_node_deleted: false,
         failed_drains: 0,
         recorded_revisions: 0,
     })

@@ -40,7 +40,7 @@ fn a_renamed_node_gets_the_seat_only_once_its_old_node_is_deleted() {
     o.nodes.remove(2);
     o.seats[2].away_since = Some(NOW);
     kubeadm(&mut o).nodes.remove(2);
-    kubeadm(&mut o).deleted = vec![name(3)];
+    o.seats[2].is_node_deleted = true;
     does(&o, Step::SeatVoter { node: name(4), member: id(3) });
 
     // The new Node lacks the control-plane label.

@@ -39,7 +39,7 @@ fn a_dead_member_is_removed_only_once_its_node_is_deleted() {
         crate::kubeadm::membership::remove_deleted(o, members)
     };
     o.seats[2].down_since = Some(EPOCH);
-    kubeadm(&mut o).deleted = [name(3)].into();
+    o.seats[2].is_node_deleted = true;
     assert_eq!(removal(&o), None, "the member is healthy");
 
     members(&mut o)[2].health = EtcdHealth::Unknown;
@@ -47,7 +47,7 @@ fn a_dead_member_is_removed_only_once_its_node_is_deleted() {
     assert_eq!(removal(&o), Some(Plan::Do(step)));
 
     let changes: [fn(&mut Observed); 4] = [
-        |o| kubeadm(o).deleted.clear(),
+        |o| o.seats[2].is_node_deleted = false,
         |o| kubeadm(o).is_cluster_api = true,
         |o| o.seats[2].down_since = Some(NOW),
         |o| members(o)[1].health = EtcdHealth::Unknown,
@@ -64,6 +64,7 @@ fn a_member_that_kubeadm_is_adding_gets_a_seat_once_it_votes_under_its_name() {
     let mut o = adopted();
     kubeadm(&mut o).nodes[2].state = PREPARED;
     o.seats.pop();
+    kubeadm(&mut o).changed_at = NOW;
     member(&mut o, 3).is_learner = true;
     waits(&o, WaitFor::KubeadmChanges);
     member(&mut o, 3).is_learner = false;
@@ -71,6 +72,27 @@ fn a_member_that_kubeadm_is_adding_gets_a_seat_once_it_votes_under_its_name() {
     waits(&o, WaitFor::KubeadmChanges);
     member(&mut o, 3).name = "cp3".into();
     does(&o, Step::SeatVoter { node: name(3), member: id(3) });
+}
+
+#[test]
+fn only_a_learner_that_a_failed_join_has_left_is_removed() {
+    let mut o = adopted();
+    o.seats.pop();
+    kubeadm(&mut o).nodes.pop();
+    kubeadm(&mut o).changed_at = NOW - LEARNER_TIMEOUT;
+    (member(&mut o, 3).is_learner, member(&mut o, 3).health) = (true, EtcdHealth::Unknown);
+    does(&o, Step::EvictKubeadmLearner { member: id(3) });
+
+    let changes: [fn(&mut Observed); 3] = [
+        |o| kubeadm(o).changed_at = NOW - LEARNER_TIMEOUT + ms(1),
+        |o| kubeadm(o).is_cluster_api = true,
+        |o| member(o, 3).is_learner = false,
+    ];
+    for change in changes {
+        let mut changed = o.clone();
+        change(&mut changed);
+        waits(&changed, WaitFor::KubeadmChanges);
+    }
 }
 
 #[test]

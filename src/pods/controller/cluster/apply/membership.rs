@@ -52,6 +52,16 @@ pub(super) async fn remove(
     if !listed.is_learner && listed.is_healthy() {
         return drain_and_remove(context, view, connections, failed_drains, member, id).await;
     }
+    remove_idle(view, connections, id).await
+}
+
+/// Removes a learner or an unhealthy voter, if the member is still that.
+pub(super) async fn remove_idle(
+    view: &View,
+    connections: &mut Connections,
+    id: MemberId,
+) -> StepResult {
+    let Some(listed) = view.by_id(id) else { return Ok(Applied::NotYet) };
     if !still_serves_nothing(view, connections, listed).await? || view.is_stale() {
         return Ok(Applied::NotYet);
     }

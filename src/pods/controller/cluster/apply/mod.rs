@@ -8,6 +8,7 @@ pub(super) mod default_backup;
 pub(super) mod deletion;
 mod drain;
 mod etcd;
+pub(super) mod growth;
 mod hashes;
 pub(super) mod intent;
 pub(super) mod kubeadm;

@@ -80,6 +80,9 @@ async fn dispatch(
         Step::Evict { node, member } => {
             membership::evict(context, view, connections, node, *member).await
         }
+        Step::EvictKubeadmLearner { member } => {
+            membership::remove_idle(view, connections, *member).await
+        }
         Step::Readdress { node, member } => {
             membership::readdress(context, view, connections, membership, node, *member).await
         }

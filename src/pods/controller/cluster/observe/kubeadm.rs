@@ -88,7 +88,6 @@ pub(crate) fn is_cluster_api(view: &View) -> bool {
 
 pub(super) fn observed(view: &View, state: &Lifecycle, settle: Duration) -> Option<Kubeadm> {
     let seats = view.seats();
-    let deleted = seats.iter().filter(|member| view.node(&member.spec.node_name).is_none());
     Some(Kubeadm {
         goal: goal(view)?,
         allows_pause: view.cluster.spec.kubeadm.as_ref()?.allow_pause,
@@ -97,7 +96,6 @@ pub(super) fn observed(view: &View, state: &Lifecycle, settle: Duration) -> Opti
         is_cluster_api: is_cluster_api(view),
         is_over_loopback: view.etcd.as_ref().is_ok_and(|reading| reading.is_over_loopback),
         nodes: view.nodes.iter().map(|node| of_node(view, node)).collect(),
-        deleted: deleted.map(|member| member.node()).collect(),
         backup: backup(view),
         changed_at: state.kubeadm_change.map_or(view.now, |(_, at)| at),
         requested_at: seats.into_iter().filter_map(requested_at).filter(|at| *at <= view.now).max(),

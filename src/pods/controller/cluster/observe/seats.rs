@@ -112,6 +112,7 @@ pub(super) fn seat(
         up_since: id.filter(|_| view.is_healthy(member)).and_then(|id| health.responding_since(id)),
         away_since: health.absences.away_since(&node),
         is_leaving: view.is_leaving(node.as_str()),
+        is_node_deleted: view.node(node.as_str()).is_none(),
         failed_drains: id.map_or(0, |id| state.failed_drains.count(id, view.now)),
         recorded_revisions: recorded_revisions(view, &member.spec.node_name),
         node,

@@ -56,7 +56,7 @@ pub(crate) async fn step(
     error: Option<&ControllerError>,
 ) {
     let (type_, reason) = match step {
-        Step::Evict { .. } => (Warning, "EvictLearner"),
+        Step::Evict { .. } | Step::EvictKubeadmLearner { .. } => (Warning, "EvictLearner"),
         Step::RemoveMember { cause, .. } if cause.is_loss() => (Warning, step.kind()),
         Step::RemoveCorrupt { .. } | Step::DisarmCorrupt { .. } | Step::DisarmNoSpace { .. } => {
             (Warning, step.kind())
@@ -98,6 +98,7 @@ pub(crate) enum Resource {
     Endpoints,
     Service,
     Guards,
+    Size,
 }
 
 /// Reports that a resource could not be applied, unless the same was reported last.
@@ -121,6 +122,12 @@ pub(crate) async fn not_applied(
             "its quorum guards",
             "; until this is fixed, kubectl drain does not protect the quorum",
             &mut reported.guards_error,
+        ),
+        Resource::Size => (
+            "SizeNotRaised",
+            "its spec.size",
+            "; until this is fixed, a new control-plane node gets no member",
+            &mut reported.size_error,
         ),
     };
     let (subject, place) = if view.mode.serves_api {

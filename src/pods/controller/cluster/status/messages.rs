@@ -29,6 +29,10 @@ pub(super) fn step(observed: &Observed, step: &Step) -> String {
         Step::TombstoneBoot => "archiving boot etcd's manifest and data",
         Step::RemoveMember { node, cause, .. } => &removal(observed, node, *cause),
         Step::Evict { node, .. } => &eviction(observed, node),
+        Step::EvictKubeadmLearner { member } => &format!(
+            "removing the learner {member}, which a failed `kubeadm join` has left; run `kubeadm \
+             reset` on its node, and join that node again"
+        ),
         Step::Unseat { node } | Step::LeaveToKubeadm { node } => &format!("releasing node {node}"),
         Step::Readdress { node, .. } => &readdress(observed, node),
         Step::CompareStores if observed.alarmed.is_empty() => "comparing the members' hashes",

@@ -43,6 +43,9 @@ pub(super) fn replicas(guards: &Guards) -> usize {
 pub(super) fn min_available(guards: &Guards) -> usize {
     match replicas(guards) {
         all if all == 0 || guards.is_held => all,
+        // Two members tolerate no failure, so a guarded quorum would refuse every drain for ever.
+        // A cluster that is meant to be larger can wait for its third member.
+        2 if guards.size <= 2 => 1,
         all => quorum_of(all),
     }
 }
@@ -202,6 +205,7 @@ mod tests {
             owners: None,
             is_frozen: false,
             is_held: false,
+            size: 3,
         }
     }
 
@@ -209,6 +213,12 @@ mod tests {
     fn no_guard_may_be_evicted_while_one_stands_for_a_removed_member() {
         let held = Guards { is_held: true, ..guarded(&["a", "b", "c"]) };
         assert_eq!(budget(&held)["spec"]["minAvailable"], 3);
+    }
+
+    #[test]
+    fn one_node_of_a_cluster_of_two_may_be_drained() {
+        let pair = Guards { size: 2, ..guarded(&["a", "b"]) };
+        assert_eq!(budget(&pair)["spec"]["minAvailable"], 1);
     }
 
     #[test]

@@ -86,6 +86,7 @@ async fn sync(
     let (is_held, nodes) = (held.is_some(), held.unwrap_or(nodes));
     let wanted = Guards {
         is_held,
+        size: view.cluster.spec.size,
         cluster: view.name(),
         taints: custom_taints(view, &nodes),
         is_frozen: nodes.keys().any(|node| view.is_cordoned(node)),

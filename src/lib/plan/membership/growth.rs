@@ -1,0 +1,39 @@
+//! Raises the size of a cluster with its control plane, unless a user has chosen a size.
+//!
+//! kubeadm has one member on each control-plane node. Without growth, the first node would have the
+//! only copy of the data, and `kubeadm reset` on that node would erase it.
+
+use super::placement;
+use crate::base::quorum::is_healthy;
+use crate::base::seated;
+use crate::{AgentView, Etcd, Node, NodeName, Observed};
+
+/// The smallest size that tolerates the loss of a node. Whether more members are worth their slower
+/// writes is the user's decision.
+pub const LARGEST_SIZE: u32 = 3;
+
+/// The size to raise `spec.size` to, if there are nodes for more members. `labeled` are the nodes
+/// that an administrator has labeled for a member.
+#[must_use]
+pub fn larger_size(o: &Observed, labeled: &[NodeName]) -> Option<u32> {
+    let Etcd::Known { members, .. } = &o.etcd else { return None };
+    // A pivot and a restore each work towards a size of their own.
+    if o.boot.listed(members).is_some() || o.spec.keeps.is_some() {
+        return None;
+    }
+    let has_member = |node: &Node| {
+        seated(o, members).any(|(seat, member)| seat.node == node.name && is_healthy(member))
+    };
+    let serves_api = |node: &Node| {
+        o.api_servers.iter().any(|server| server.node == node.name && !server.lists.is_empty())
+    };
+    // The size never falls, so only a node counts that can take its member now.
+    let can_take_member = |node: &Node| {
+        (serves_api(node) || labeled.contains(&node.name))
+            && node.agent == AgentView::Fresh
+            && placement::cause(o, node).is_none()
+    };
+    let nodes = o.nodes.iter().filter(|node| has_member(node) || can_take_member(node)).count();
+    let size = u32::try_from(nodes).map_or(LARGEST_SIZE, |nodes| nodes.min(LARGEST_SIZE));
+    (size > o.spec.size).then_some(size)
+}
