@@ -1,5 +1,5 @@
 # The targets install the tools that they need into a cache, and as root also Debian packages. docs/development.md says more.
-#   BED_NODES=3   nodes of the test bed (1 to 5)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
+#   BED_NODES=3   nodes of the test bed (1 to 6)   BOOT_NODE=cp1   where boot etcd and the temporary control plane run
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
 #   BED_FAMILY=ipv4|ipv6|ipv4-ipv6|ipv6-ipv4       the IP families of the bed, the primary one first

@@ -145,7 +145,7 @@ enum Verb {
 
 #[derive(Args)]
 struct Up {
-    /// Number of nodes, 1 to 5
+    /// Number of nodes, 1 to 6
     #[arg(long, env = "BED_NODES", default_value_t = 3)]
     nodes: u8,
     /// The IP families of nodes, pods and Services; etcd and the API use the first

@@ -358,8 +358,8 @@ impl Options {
     }
     /// Rejects options that the bed does not support.
     pub fn validate(&self) -> Result<()> {
-        if !(1..=5).contains(&self.nodes) {
-            return Err(Error::State(format!("--nodes {}: the bed has 1 to 5 nodes", self.nodes)));
+        if !(1..=6).contains(&self.nodes) {
+            return Err(Error::State(format!("--nodes {}: the bed has 1 to 6 nodes", self.nodes)));
         }
         self.boot().map(|_| ()).map_err(|e| Error::State(format!("--boot-node: {e}")))
     }

@@ -7,5 +7,6 @@ pub(crate) mod machine_loss;
 mod mistakes;
 pub(crate) mod page;
 mod rebuilt;
+mod replaced;
 mod two_interfaces;
 mod worker;
