@@ -47,7 +47,8 @@ pub struct PivotArgs {
     /// nodes is removed while it is running.
     #[arg(long, value_name = "PROGRAM")]
     pub(super) boot_command: Option<PathBuf>,
-    /// Number of members, 1 to 9. Default: 3.
+    /// Number of members, 1 to 9. Default: after `boot` and `kubeadm init`, one that grows with the
+    /// control plane up to 3; with another installer, 3.
     #[arg(long, value_name = "COUNT")]
     pub(super) size: Option<i32>,
     #[arg(

@@ -14,7 +14,7 @@ use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
 
 use super::args::PivotArgs;
-use super::cluster::{DEFAULT_SIZE, NOT_INSTALLED, api_error};
+use super::cluster::{NOT_INSTALLED, api_error};
 use super::error::PivotError;
 use crate::objects::list;
 use crate::retry::retried;
@@ -87,15 +87,15 @@ fn no_response(error: &kube::Error, server: &str) -> PivotError {
 /// After `boot`, the other nodes join only after the pivot, which would wait for them for ever. With
 /// another installer they may be about to register, so the controller decides.
 async fn too_few_nodes(client: &Client, args: &PivotArgs) -> Option<String> {
+    let size = usize::try_from(args.size?).ok()?;
     if KubeadmEtcd::read(client).await != Some(KubeadmEtcd::OfBoot) {
         return None;
     }
     let nodes = list(Api::<Node>::all(client.clone()), CONTROL_PLANE_LABEL).await.ok()?.len();
-    let size = usize::try_from(args.size.unwrap_or(DEFAULT_SIZE)).ok()?;
     (1..size).contains(&nodes).then(|| {
         format!(
-            "{size} members need {size} control-plane nodes, and the cluster has {nodes}; pass \
-             --size {nodes}, and scale etcd after the other nodes have joined"
+            "{size} members need {size} control-plane nodes, and the cluster has {nodes}; omit \
+             --size, and each node that joins gets a member, up to three"
         )
     })
 }

@@ -7,14 +7,16 @@ use etcd_operator_api::cluster::{
     CaRef, EtcdCluster, EtcdClusterSpec, MemberRole, SelfHosted, StopBoot, TlsPolicy,
     default_version,
 };
+use etcd_operator_api::growth::GROWS_FROM;
 use etcd_operator_api::member::{EtcdMember, Role};
+use etcd_operator_client::installation::kubeadm::KubeadmEtcd;
 use etcd_operator_client::retry::ApiFailure;
 use etcd_operator_command::api_error::describe;
 use etcd_operator_command::progress::Follower;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use etcd_operator_types::url::canonical;
-use kube::Api;
 use kube::api::ListParams;
+use kube::{Api, ResourceExt as _};
 use serde_json::{Value, json};
 
 use super::args::PivotArgs;
@@ -28,8 +30,8 @@ use crate::retry::{self, Creation, retried};
 /// How long the controller may take to observe `holdBootRemoval`.
 const HOLD_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of members without `--size`.
-pub(super) const DEFAULT_SIZE: i32 = 3;
+/// The number of members without `--size`, with another installer than kubeadm.
+const DEFAULT_SIZE: i32 = 3;
 
 /// Why the API does not know the kind EtcdCluster.
 pub(super) const NOT_INSTALLED: &str = "the operator is not installed; add --image with the \
@@ -66,7 +68,14 @@ pub(super) async fn create_or_update(
     if args.keys.lacks_recipient() {
         return Err(PivotError::Usage(NO_RECIPIENT.into()));
     }
-    let cluster = new_cluster(args, endpoint, local.and_then(|local| local.version.clone()));
+    let mut cluster = new_cluster(args, endpoint, local.and_then(|local| local.version.clone()));
+    // kubeadm's other nodes can join only after the pivot.
+    if args.size.is_none()
+        && KubeadmEtcd::read(&api.clone().into_client()).await == Some(KubeadmEtcd::OfBoot)
+    {
+        cluster.spec.size = 1;
+        cluster.annotations_mut().insert(GROWS_FROM.to_owned(), "1".to_owned());
+    }
     let generation = match retry::create(api, &cluster, asks_to_stop).await.map_err(api_error)? {
         Creation::Found(found) => update(api, args, &found).await?,
         Creation::Created(created) => created.metadata.generation.unwrap_or(0),
@@ -100,7 +109,11 @@ async fn update(
         );
     }
     spec.insert("selfHosted".into(), hosted);
-    let fields = json!({"spec": spec});
+    // `--size` equals `spec.size` here, and makes that size the user's choice.
+    let fields = match args.size {
+        Some(_) => json!({"metadata": {"annotations": {GROWS_FROM: null}}, "spec": spec}),
+        None => json!({"spec": spec}),
+    };
     let resumes_pivot = !args.abort && !is_boot_removed(found);
     let patched = if resumes_pivot {
         retry::resume(api, found, &fields, asks_to_stop).await

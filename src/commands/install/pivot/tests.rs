@@ -354,10 +354,14 @@ Configure the API servers with:
 }
 
 #[test]
-fn a_pivot_of_kubeadm_to_one_member_ends_with_the_join_and_the_scaling() {
-    let advice_for = |size: i32| {
+fn a_pivot_of_kubeadm_to_one_member_ends_with_the_join_and_the_scaling_of_a_chosen_size() {
+    let advice_for = |size: i32, grows_from: Option<&str>| {
         let status = json!({"observedGeneration": 1, "endpoints": ["https://10.0.0.1:2379"]});
-        let cluster = object("EtcdCluster", json!({"size": size}), status);
+        let mut cluster: EtcdCluster = object("EtcdCluster", json!({"size": size}), status);
+        let annotations =
+            grows_from.map(|size| json!({etcd_operator_api::growth::GROWS_FROM: size}));
+        let metadata = json!({"name": "e", "namespace": "ns", "annotations": annotations});
+        cluster.metadata = serde_json::from_value(metadata).unwrap();
         let order = json!({
             "sequence": 1,
             "run": "Run",
@@ -381,10 +385,12 @@ fn a_pivot_of_kubeadm_to_one_member_ends_with_the_join_and_the_scaling() {
     };
     let join = "etcd-operator boot --join 10.0.0.1 --etcd-repository mirror.test/etcd \
                 --etcd-version 3.5.33 --namespace ns --cluster e";
-    let of_one = advice_for(1);
+    let of_one = advice_for(1, None);
     assert!(of_one.contains(&format!("\n  {join}\n")), "{of_one}");
     assert!(of_one.ends_with("\n  kubectl -n ns scale etcd/e --replicas=3"), "{of_one}");
-    assert!(advice_for(3).ends_with(join));
+    assert!(advice_for(3, None).ends_with(join));
+    let growing = advice_for(1, Some("1"));
+    assert!(growing.ends_with(&format!("{join}\nEach join adds a member of etcd, up to 3.")));
 }
 
 #[test]

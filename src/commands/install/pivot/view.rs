@@ -4,21 +4,18 @@
 //! Only phases, reasons and member states are interpreted. The controller's messages are passed on
 //! when something is wrong.
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use etcd_operator_api::cluster::{
-    DEFAULT_REPOSITORY, DEFAULT_VERSION, EtcdCluster, EtcdClusterStatus, MemberRole,
-};
+use etcd_operator_api::cluster::{EtcdCluster, EtcdClusterStatus, MemberRole};
+use etcd_operator_api::growth;
 use etcd_operator_api::member::{EtcdMember, Role};
 use etcd_operator_command::output::duration;
 use etcd_operator_command::progress::checklist::{Checklist, Frame, Mark, Notice, NoticeKind};
-use etcd_operator_types::{PivotPhase, WaitFor, url};
+use etcd_operator_types::{PivotPhase, WaitFor};
 
+use super::join_command::{join_command, relay_url};
 use super::stage::{Goal, Stage};
-use crate::names::{DEFAULT_CLUSTER, DEFAULT_NAMESPACE};
 
-const DEFAULT_RELAY_PORT: &str = "2384";
 /// The smallest number of members that keeps its quorum after a failure.
 const FAULT_TOLERANT_SIZE: i32 = 3;
 /// A request may fail while etcd changes its leader. The API must be unreachable this long to be
@@ -88,13 +85,15 @@ pub(super) struct View {
     generation: i64,
     /// `spec.size`.
     size: i32,
+    /// Whether the size grows with the control plane.
+    is_size_automatic: bool,
     status: EtcdClusterStatus,
     pub(super) checklist: Checklist<Stage>,
     pub(super) members: Vec<Member>,
     /// The URL of the relays, if a node has one or is getting one.
     relay: Option<String>,
-    /// The members' image.
-    image: Option<String>,
+    /// The command that prepares a further node.
+    join_command: Option<String>,
     /// When a stage was first reached, or a member last advanced.
     progressed: Duration,
     /// Since when reads have failed, and the last error.
@@ -108,11 +107,12 @@ impl View {
             namespace: namespace.to_owned(),
             generation: generation.max(1),
             size: 0,
+            is_size_automatic: false,
             status: EtcdClusterStatus::default(),
             checklist: Checklist::new(),
             members: Vec::new(),
             relay: None,
-            image: None,
+            join_command: None,
             progressed: Duration::ZERO,
             outage: None,
         }
@@ -133,8 +133,8 @@ impl View {
             self.update_members(now, member_lines(&status, members));
         }
         self.relay = members.iter().find_map(relay_url);
-        self.image =
-            members.iter().find_map(|member| Some(member.spec.seat.as_ref()?.pod.image.clone()));
+        self.join_command = join_command(cluster, members);
+        self.is_size_automatic = growth::is_automatic(cluster);
         self.size = cluster.spec.size;
         self.status = status;
     }
@@ -175,7 +175,7 @@ impl View {
     pub(super) fn advice(&self, cluster: &str, uses_kubeadm: bool) -> Option<String> {
         let servers = self.etcd_servers()?;
         Some(if uses_kubeadm {
-            let command = self.join_command(cluster)?;
+            let command = self.join_command.as_ref()?;
             let scaling = self.advice_on_scaling(cluster).unwrap_or_default();
             format!(
                 "On each further control-plane node, and on no worker, run this before `kubeadm \
@@ -186,9 +186,12 @@ impl View {
         })
     }
 
-    /// A node that joins gets no member by itself.
+    /// With a size that the user has chosen, a node that joins gets no member by itself.
     fn advice_on_scaling(&self, cluster: &str) -> Option<String> {
         (self.size < FAULT_TOLERANT_SIZE).then(|| {
+            if self.is_size_automatic {
+                return format!("\nEach join adds a member of etcd, up to {FAULT_TOLERANT_SIZE}.");
+            }
             format!(
                 "\nWhen there are {FAULT_TOLERANT_SIZE} control-plane nodes, scale etcd so that it \
                  survives the loss of a node:\n  kubectl -n {} scale etcd/{cluster} \
@@ -206,23 +209,6 @@ impl View {
         let relay = relay_endpoint.clone().or_else(|| self.relay.clone());
         (is_pivot && self.checklist.is_complete() && !endpoints.is_empty())
             .then(|| relay.unwrap_or_else(|| endpoints.join(",")))
-    }
-
-    /// The command that prepares a further node.
-    fn join_command(&self, cluster: &str) -> Option<String> {
-        let member = url::address(self.status.endpoints.first()?)?.ip();
-        let (repository, version) = self.image.as_ref()?.rsplit_once(":v")?;
-        let port = url::address(self.relay.as_ref()?)?.port().to_string();
-        let flags = [
-            ("--etcd-repository", repository, DEFAULT_REPOSITORY),
-            ("--etcd-version", version, DEFAULT_VERSION),
-            ("--namespace", &self.namespace, DEFAULT_NAMESPACE),
-            ("--cluster", cluster, DEFAULT_CLUSTER),
-            ("--port", &port, DEFAULT_RELAY_PORT),
-        ];
-        let needed = flags.iter().filter(|(_, value, default)| value != default);
-        let needed = String::from_iter(needed.map(|(flag, value, _)| format!(" {flag} {value}")));
-        Some(format!("etcd-operator boot --join {member}{needed}"))
     }
 
     pub(super) fn frame(&self, now: Duration) -> Frame {
@@ -297,13 +283,6 @@ impl View {
         let notice = Notice { kind: NoticeKind::Slow, text, advice: stage.advice(&self.namespace) };
         (now.saturating_sub(self.progressed) > normal).then_some(notice)
     }
-}
-
-fn relay_url(member: &EtcdMember) -> Option<String> {
-    let installed = member.status.as_ref().and_then(|status| status.relay.as_ref());
-    let installed = installed.map(|relay| relay.endpoint.clone()).filter(|url| !url.is_empty());
-    installed
-        .or_else(|| Some(url::https(Ipv4Addr::LOCALHOST.into(), member.spec.relay.as_ref()?.port)))
 }
 
 /// The members that etcd lists, and the nodes that were chosen to run one.
