@@ -14,13 +14,13 @@ fn kubeadm_path() -> PathBuf {
     PathBuf::from(std::env::var("KUBE_BIN").unwrap()).join("kubeadm")
 }
 
-fn kubeadm(args: &[&str]) -> String {
+pub(super) fn kubeadm(args: &[&str]) -> String {
     let output = Command::new(kubeadm_path()).args(args).output().unwrap();
     assert!(output.status.success(), "{}", text(&output));
     String::from_utf8(output.stdout).unwrap()
 }
 
-fn disk_with_kubeadm() -> Disk {
+pub(super) fn disk_with_kubeadm() -> Disk {
     let disk = Disk::new();
     fs::create_dir(disk.path("bin")).unwrap();
     std::os::unix::fs::symlink(kubeadm_path(), disk.path("bin/kubeadm")).unwrap();
@@ -121,11 +121,18 @@ fn what_kubeadm_init_would_reject_is_refused_and_nothing_else() {
 #[test]
 fn a_setting_that_would_bypass_the_relay_or_get_lost_is_named_with_its_cure() {
     let disk = Disk::new();
-    let servers =
-        |url: &str| format!("apiServer: {{extraArgs: [{{name: etcd-servers, value: '{url}'}}]}}");
+    let flag = |name: &str, value: &str| {
+        format!("apiServer: {{extraArgs: [{{name: {name}, value: '{value}'}}]}}")
+    };
+    let servers = |url: &str| flag("etcd-servers", url);
+    let of_kubeadm = |name: &str, file: &str| flag(name, &format!("/etc/kubernetes/pki/{file}"));
     for (fields, code, phrase) in [
         (servers("https://db:2379"), 2, "etcd-servers in apiServer.extraArgs"),
         (servers("https://127.0.0.1:2384"), 0, "dry run"),
+        (of_kubeadm("etcd-cafile", "etcd/ca.crt"), 2, "remove etcd-cafile"),
+        (of_kubeadm("etcd-certfile", "apiserver-etcd-client.crt"), 2, "remove etcd-certfile"),
+        (of_kubeadm("etcd-keyfile", "apiserver-etcd-client.key"), 2, "remove etcd-keyfile"),
+        (flag("etcd-certfile", &format!("/{OWN}/api-server/client.crt")), 0, "dry run"),
         ("etcd: {local: {dataDir: /mnt/etcd}}".into(), 0, "--data-root"),
         ("etcd: {local: {extraArgs: [{name: metrics, value: basic}]}}".into(), 0, "spec.etcd"),
     ] {
@@ -135,13 +142,18 @@ fn a_setting_that_would_bypass_the_relay_or_get_lost_is_named_with_its_cure() {
 }
 
 #[test]
-fn it_says_when_kubeadm_refuses_to_ignore_all_checks() {
-    let disk = Disk::new();
-    let note = "refuses --ignore-preflight-errors=all";
-    disk.boot(&[ADDRESS], 0, note);
-    let config = document("Init", "nodeRegistration: {ignorePreflightErrors: [all]}");
-    let file = disk.write("own.yaml", &config);
-    assert!(!disk.boot(&[ADDRESS, "--config", &file], 0, "").contains(note));
+#[ignore = "needs kubeadm"]
+fn all_checks_can_be_ignored_in_any_spelling() {
+    let disk = disk_with_kubeadm();
+    for all in ["all", "All"] {
+        let fields = format!("nodeRegistration: {{ignorePreflightErrors: [{all}]}}");
+        disk.boot(
+            &[ADDRESS, "--config", &disk.write("own.yaml", &document("Init", &fields))],
+            0,
+            "",
+        );
+        assert_eq!(disk.config()[0]["nodeRegistration"]["ignorePreflightErrors"], json!([all]));
+    }
 }
 
 #[test]

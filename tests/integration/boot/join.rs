@@ -60,7 +60,7 @@ fn a_worker_gets_no_relay_but_a_node_in_the_middle_of_its_join_does() {
     disk.write("etc/kubernetes/kubelet.conf", "");
     disk.changes_nothing(&["--join=192.0.2.1"], 6, "this node is a worker");
     disk.write(API_SERVER, "");
-    disk.boot(&["--join=192.0.2.1"], 0, "docs/kubeadm-pivot.md#add-a-node");
+    disk.boot(&["--join=192.0.2.1"], 0, "kubeadm join");
 }
 
 #[test]
@@ -87,10 +87,12 @@ fn doctor_blames_the_relay_or_the_members_on_a_node_without_a_member() {
 }
 
 #[test]
-fn a_join_names_the_directory_that_kubeadm_expects_among_copied_certificates() {
+fn the_manual_names_the_directory_that_kubeadm_expects_among_copied_certificates() {
     let first = Disk::new();
     first.boot(&[ADDRESS], 0, "");
     let certificate = first.config()[1]["etcd"]["external"]["certFile"].clone();
     let dir = Path::new(certificate.as_str().unwrap()).parent().unwrap();
-    Disk::new().boot(&["--join=192.0.2.1"], 0, &format!("copy the directory {} ", dir.display()));
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/kubeadm-pivot.md");
+    let step = format!("copy the directory `{}`", dir.display());
+    assert!(fs::read_to_string(page).unwrap().contains(&step));
 }

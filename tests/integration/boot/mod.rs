@@ -3,6 +3,7 @@
 mod addresses;
 mod config;
 mod join;
+mod join_commands;
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -120,6 +121,15 @@ fn it_can_be_repeated_but_never_gives_a_used_node_an_empty_etcd() {
     disk.changes_nothing(&[ADDRESS], 0, "has pivoted");
     disk.reset();
     disk.changes_nothing(&[ADDRESS], 6, "boot --join");
+}
+
+#[test]
+fn it_ends_with_the_next_commands_ready_to_paste() {
+    let printed =
+        Disk::new().boot(&[ADDRESS, "--control-plane-endpoint=api.test", "--cluster=prod"], 0, "");
+    let pivot =
+        concat!("etcd-operator pivot --image localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
+    assert!(printed.ends_with(&format!("--upload-certs\n  {pivot} --cluster prod\n")), "{printed}");
 }
 
 #[test]

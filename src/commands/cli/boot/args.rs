@@ -12,6 +12,19 @@ use etcd_operator_types::{EtcdVersion, MinorVersion, Ports, url};
 use crate::node_relay::NodeFlags;
 
 const FIRST_NODE: &str = "The first node";
+const FLAGS_OF_FIRST_NODE: [&str; 11] = [
+    "control_plane_endpoint",
+    "apiserver_advertise_address",
+    "pod_network_cidr",
+    "service_cidr",
+    "config",
+    "ca_cert",
+    "kubernetes_version",
+    "cri_socket",
+    "apiserver_cert_extra_sans",
+    "apiserver_bind_port",
+    "service_dns_domain",
+];
 const OLDEST_MINOR: MinorVersion = MinorVersion(3, 5);
 
 /// Prepare a control-plane node for its installer, such as kubeadm
@@ -21,24 +34,25 @@ const OLDEST_MINOR: MinorVersion = MinorVersion(3, 5);
 /// again. `etcd-operator pivot` follows once the API is up.
 ///
 /// On each further control-plane node, run it with --join before `kubeadm join`. A worker needs
-/// neither.
+/// neither. For a node that joins later, --print-join-command prints both commands.
 #[derive(Args)]
 #[command(args = other_flags_of_kubeadm())]
 #[command(after_long_help = "Exit codes:
   0  The node is prepared, or already belongs to a cluster
-  1  A file could not be written
+  1  A file could not be written, or a call to kubeadm or the API has failed
   2  Invalid flag or file
   6  Refused; nothing was changed")]
 pub struct BootArgs {
     /// Prepare a further control-plane node, for a cluster that has a member at this address
     /// (comma-separated or repeated). This needs no key of the CA
     #[arg(long, value_name = "IP", value_delimiter = ',', value_parser = member_url)]
-    #[arg(conflicts_with_all = [
-        "control_plane_endpoint", "apiserver_advertise_address", "pod_network_cidr", "service_cidr",
-        "config", "ca_cert", "kubernetes_version", "cri_socket",
-        "apiserver_cert_extra_sans", "apiserver_bind_port", "service_dns_domain",
-    ])]
+    #[arg(conflicts_with_all = FLAGS_OF_FIRST_NODE)]
     pub(super) join: Vec<String>,
+    /// On a running control-plane node, print the two commands that join a further one. This has
+    /// kubeadm create a token, and upload the certificates with a new key
+    #[arg(long, conflicts_with_all = FLAGS_OF_FIRST_NODE)]
+    #[arg(conflicts_with_all = ["join", "dry_run", "etcd_repository", "etcd_version", "image_repository"])]
+    pub(super) print_join_command: bool,
     /// Repository of etcd's image, without a tag [default: below kubeadm's imageRepository, or
     /// registry.k8s.io/etcd]
     #[arg(long, value_name = "REPOSITORY", value_parser = etcd_operator_install::parse_repository)]

@@ -16,6 +16,9 @@ pub(super) enum BootError {
     Usage(String),
     #[error("nothing was changed, because {0}")]
     Refused(String),
+    /// A call to kubeadm or to the API has failed.
+    #[error("{0}")]
+    Call(String),
     #[error("cannot write {0}: {1}")]
     Write(PathBuf, #[source] io::Error),
     #[error(transparent)]
@@ -39,7 +42,7 @@ impl BootError {
 impl CommandError for BootError {
     fn exit_code(&self) -> u8 {
         match self {
-            Self::Write(..) | Self::Relay(_) | Self::Pki(_) => 1,
+            Self::Call(_) | Self::Write(..) | Self::Relay(_) | Self::Pki(_) => 1,
             Self::Usage(_) => 2,
             Self::Refused(_) => 6,
         }

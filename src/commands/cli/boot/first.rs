@@ -8,6 +8,7 @@ use std::time::Duration;
 use etcd_operator_client::clock;
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_etcd::http;
+use etcd_operator_install::pivot::name_flags;
 use etcd_operator_node::boot::{self, PEER_PORT};
 use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_pki as pki;
@@ -25,6 +26,8 @@ use super::{NewFile, certificates, create_dir, traces, warnings};
 use crate::node_relay::{CaWithKey, Installed, NodeRelay, OWN_LINKAGE};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The name of the image in the package.
+const PACKAGED_IMAGE: &str = concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
 const IF_NEEDED: &str = "If that cluster still runs on other nodes, use `etcd-operator boot --join`. If \
     this was its last node, `etcd-operator rebuild` brings it back from a backup.";
 
@@ -87,6 +90,7 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
     let node_ip = addresses.needs_node_ip.then_some(ip);
     let config = config.with_relay(addresses.api_server, node_ip, &relay.url()?, &client_pki)?;
     if args.config.is_some() {
+        config.check_no_other_certificate(&client_pki)?;
         check_with_kubeadm(&config)?;
     }
     for warning in warnings {
@@ -108,7 +112,10 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         write(relay, &files, &ca, &etcd, progress)?;
     }
     report_files(args, relay, &files, &etcd);
-    if args.dry_run { Ok(()) } else { report_next_steps(relay, &config, &client_pki) }
+    if !args.dry_run {
+        report_next_steps(args, rebuilt.as_ref());
+    }
+    Ok(())
 }
 
 /// Refuses files that are not those of this attempt.
@@ -225,27 +232,12 @@ fn report_files(args: &BootArgs, relay: &NodeRelay<'_>, files: &[NewFile], etcd:
     say!("  {} and the relay's files", relay.manifest().display());
 }
 
-fn report_next_steps(relay: &NodeRelay<'_>, config: &Config, client_pki: &Path) -> Result<()> {
-    say!("Next:\n  kubeadm init --config {} --upload-certs", boot::KUBEADM_CONFIG);
-    say!("  etcd-operator pivot --image IMAGE --size 1");
-    say!("Ignore kubeadm's warning {VERSION_CHECK}: the relay starts later, with the kubelet.");
-    say!("`kubeadm reset` removes boot etcd, so run `etcd-operator boot` again after a reset.");
-    say!(
-        "With --config, kubeadm refuses flags such as --apiserver-bind-port and --pod-network-cidr. \
-         Run `etcd-operator boot` again with those flags instead."
-    );
-    if !config.ignores_all_checks() {
-        say!(
-            "The file for --config already names a check to ignore, so kubeadm refuses \
-             --ignore-preflight-errors=all. Name the checks instead, or use --skip-phases=preflight."
-        );
+fn report_next_steps(args: &BootArgs, rebuilt: Option<&PreparedBoot>) {
+    say!("Next (ignore kubeadm's warning {VERSION_CHECK}):");
+    say!("  kubeadm init --config {} --upload-certs", boot::KUBEADM_CONFIG);
+    // `rebuild` has printed other steps.
+    if rebuilt.is_none() {
+        let names = name_flags(&args.node.namespace, &args.node.cluster);
+        say!("  etcd-operator pivot --image {PACKAGED_IMAGE}{names}");
     }
-    let pki = client_pki.display();
-    say!(
-        "Another installer starts the API server with:\n  --etcd-servers={} \
-         --etcd-cafile={pki}/ca.crt --etcd-certfile={pki}/client.crt --etcd-keyfile={pki}/client.key \
-         --etcd-healthcheck-timeout=10s --etcd-readycheck-timeout=10s",
-        relay.url()?
-    );
-    Ok(())
 }

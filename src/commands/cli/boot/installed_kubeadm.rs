@@ -1,8 +1,8 @@
-//! Asks this node's kubeadm for its version, and for its verdict on a configuration. Another installer
-//! needs no kubeadm, so a missing program is no error.
+//! Runs this node's kubeadm. Another installer needs no kubeadm, so the version and the verdict on a
+//! configuration are optional.
 
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::io::{self, Write as _};
+use std::process::{Command, Output, Stdio};
 
 /// What kubeadm says about a configuration.
 pub(super) enum Verdict {
@@ -21,23 +21,34 @@ pub(super) fn version() -> Option<String> {
 
 /// Runs `kubeadm config validate`. The configuration may have tokens, so it goes through no file.
 pub(super) fn validate(config: &str) -> Option<Verdict> {
-    let mut kubeadm = Command::new("kubeadm")
-        .args(["config", "validate", "--config=/dev/stdin"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .ok()?;
-    // A kubeadm that exits without reading gives its reason below.
-    let _ = kubeadm.stdin.take()?.write_all(config.as_bytes());
-    let output = kubeadm.wait_with_output().ok()?;
+    let output = run(&["config", "validate", "--config=/dev/stdin"], config).ok()?;
     if output.status.success() {
         return Some(Verdict::Accepted);
     }
-    let printed = String::from_utf8_lossy(&output.stderr);
-    let lines = printed.lines().filter(|line| !line.starts_with("To see the stack trace"));
-    let reason = Vec::from_iter(lines).join("\n");
+    let reason = reason(&output);
     let is_about_field =
         ["unknown field", "duplicate field"].iter().any(|sign| reason.contains(sign));
     Some(if is_about_field { Verdict::Warning(reason) } else { Verdict::Rejected(reason) })
+}
+
+/// Runs kubeadm with this standard input.
+pub(super) fn run(args: &[&str], input: &str) -> io::Result<Output> {
+    let mut kubeadm = Command::new("kubeadm")
+        .args(args)
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()?;
+    if let Some(mut stdin) = kubeadm.stdin.take() {
+        // A kubeadm that exits without reading gives its reason in its output.
+        let _ = stdin.write_all(input.as_bytes());
+    }
+    kubeadm.wait_with_output()
+}
+
+/// Why kubeadm has failed.
+pub(super) fn reason(output: &Output) -> String {
+    let printed = String::from_utf8_lossy(&output.stderr);
+    let lines = printed.lines().filter(|line| !line.starts_with("To see the stack trace"));
+    Vec::from_iter(lines).join("\n")
 }

@@ -8,7 +8,6 @@ use std::path::Path;
 use std::time::Duration;
 
 use etcd_operator_client::clock;
-use etcd_operator_command::links::ADD_A_NODE;
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_doctor::is_rejection;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
@@ -63,20 +62,15 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         let earlier = Manifest::read(&manifest).ok().flatten();
         create_dir(&relay.args.static_pods())?;
         relay.install_anew(args.join.clone(), &image)?;
-        let client_pki = relay.args.node_paths(&args.node.cluster).api_server_pki();
-        report(&manifest, &image, earlier.as_ref().map(Manifest::image), &client_pki);
+        report(&manifest, &image, earlier.as_ref().map(Manifest::image));
     }
     warn_of_taken_port(args, relay);
     warn_of_other_interface(args, relay);
     Ok(())
 }
 
-fn report(manifest: &Path, image: &str, earlier_image: Option<&str>, client_pki: &Path) {
-    say!("Wrote {} and the relay's files.", manifest.display());
-    say!(
-        "The relay's image is {image}. If this node cannot get that image, the join waits. In that \
-         case, run this command again with the right --etcd-repository or --etcd-version."
-    );
+fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
+    say!("Wrote {} and the relay's files. The relay's image is {image}.", manifest.display());
     // A kubelet that has not reached its API server does not replace a static pod.
     if let Some(earlier) = earlier_image.filter(|earlier| *earlier != image) {
         say!(
@@ -84,15 +78,7 @@ fn report(manifest: &Path, image: &str, earlier_image: Option<&str>, client_pki:
              image takes effect only after:\n  systemctl restart kubelet"
         );
     }
-    say!(
-        "Next:\n  kubeadm join ... --control-plane --certificate-key ...\n\
-         The certificate key expires two hours after `kubeadm init`. For a new key, see {ADD_A_NODE}.\n\
-         If you copy the certificates by hand instead, also copy the directory {} from a \
-         control-plane node.\n\
-         A worker needs no relay. If this node is to be a worker, delete {}.",
-        client_pki.display(),
-        manifest.display()
-    );
+    say!("Next:\n  kubeadm join ... --control-plane --certificate-key ...");
 }
 
 /// A worker never gets the certificate with which the relay starts. The join of a control-plane

@@ -155,10 +155,6 @@ impl Config {
         Some(text(&self.cluster, "/caCertificateValidityPeriod")).filter(|time| !time.is_empty())
     }
 
-    pub(super) fn ignores_all_checks(&self) -> bool {
-        items(&self.init, IGNORED_CHECKS).iter().any(|check| check == "all")
-    }
-
     /// The names of the fields of `etcd.local` that get lost.
     pub(super) fn dropped_settings(&self) -> Vec<&str> {
         let local = self.cluster.pointer("/etcd/local").and_then(Value::as_object);
@@ -188,6 +184,31 @@ impl Config {
         }
     }
 
+    /// Refuses other files for etcd than those in `client_pki`. kubeadm creates no such files here and
+    /// copies none to a node that joins, and the operator renews none.
+    pub(super) fn check_no_other_certificate(&self, client_pki: &Path) -> Result<()> {
+        let names_other_file = |(name, file): &(&str, &str)| {
+            flag(&self.cluster, API_SERVER_FLAGS, name)
+                .is_some_and(|given| Path::new(given) != client_pki.join(file))
+        };
+        let files = [
+            ("etcd-cafile", "ca.crt"),
+            ("etcd-certfile", "client.crt"),
+            ("etcd-keyfile", "client.key"),
+        ];
+        let flags =
+            Vec::from_iter(files.into_iter().filter(names_other_file).map(|(name, _)| name));
+        if flags.is_empty() {
+            return Ok(());
+        }
+        Err(BootError::Usage(format!(
+            "--config: remove {} from apiServer.extraArgs. The API server needs the files in {}, which \
+             `boot` writes and the operator renews",
+            flags.join(", "),
+            client_pki.display()
+        )))
+    }
+
     /// The configuration for a node whose relay is at `relay_url`. `node_ip` is for the kubelet.
     pub(super) fn with_relay(
         mut self,
@@ -212,8 +233,11 @@ impl Config {
             add_flag(&mut self.cluster, API_SERVER_FLAGS, timeout, CHECK_TIMEOUT);
         }
         let mut ignored = items(&self.init, IGNORED_CHECKS).to_vec();
-        // kubeadm refuses a single check beside `all`.
-        if !ignored.iter().any(|check| check == VERSION_CHECK || check == "all") {
+        // kubeadm refuses a single check beside `all`, and compares the names without case.
+        let is_ignored = |name: &str| {
+            ignored.iter().filter_map(Value::as_str).any(|check| check.eq_ignore_ascii_case(name))
+        };
+        if !is_ignored(VERSION_CHECK) && !is_ignored("all") {
             ignored.push(json!(VERSION_CHECK));
         }
         set(&mut self.init, IGNORED_CHECKS, json!(ignored));

@@ -2,7 +2,8 @@
 //!
 //! On the `first` node that is the `certificates`, boot etcd's `manifest`, the relay, and the
 //! configuration for `kubeadm`. On a node that is to `join`, it is only the relay. `traces` finds what
-//! earlier runs and other clusters have left, so that no empty etcd takes the place of a used one.
+//! earlier runs and other clusters have left, so that no empty etcd takes the place of a used one. On a
+//! running node, `join_commands` prints what a further node has to run.
 
 mod addresses;
 mod args;
@@ -11,6 +12,7 @@ mod error;
 mod first;
 mod installed_kubeadm;
 mod join;
+mod join_commands;
 mod kubeadm;
 mod kubelet;
 mod manifest;
@@ -37,6 +39,9 @@ pub fn main(args: &BootArgs) -> ExitCode {
             return Err(BootError::Refused(
                 "it reads and writes the node's files; run it as root".into(),
             ));
+        }
+        if args.print_join_command {
+            return join_commands::print(args, &relay).await.map(|()| 0);
         }
         traces::check_no_other_etcd(args, &relay)?;
         if args.join.is_empty() {

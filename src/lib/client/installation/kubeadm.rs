@@ -25,9 +25,7 @@ pub enum KubeadmEtcd {
 impl KubeadmEtcd {
     /// Returns `None` without kubeadm, or if its ConfigMap cannot be read.
     pub async fn read(client: &Client) -> Option<Self> {
-        let config_maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
-        let entries = retried(|| config_maps.get_opt("kubeadm-config")).await.ok()??.data?;
-        let cluster = yaml::decode(entries.get("ClusterConfiguration")?.as_bytes()).ok()?;
+        let cluster = yaml::decode(cluster_configuration(client).await?.as_bytes()).ok()?;
         let Some(external) =
             cluster.pointer("/etcd/external").filter(|external| !external.is_null())
         else {
@@ -41,4 +39,12 @@ impl KubeadmEtcd {
             Self::External
         })
     }
+}
+
+/// kubeadm's ClusterConfiguration as YAML. Returns `None` without kubeadm, or if its ConfigMap cannot
+/// be read.
+pub async fn cluster_configuration(client: &Client) -> Option<String> {
+    let config_maps = Api::<ConfigMap>::namespaced(client.clone(), "kube-system");
+    let mut entries = retried(|| config_maps.get_opt("kubeadm-config")).await.ok()??.data?;
+    entries.remove("ClusterConfiguration")
 }
