@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the package, and creates a cluster with the README's commands. Then it breaks that cluster, scales it in, and undoes a deletion.
+# Builds the package, and creates a cluster with the README's commands. Then it breaks that cluster, scales it in and out, and undoes a deletion.
 # Removes the bed at the end, also after Ctrl-C; KEEP=1 leaves it. The output of the builds, the bed and kubeadm goes to target/demo.log.
 # usage: demo.sh [kubeadm]   With kubeadm, the cluster has kubeadm's own etcd, which is adopted and released.
 set -euo pipefail
@@ -136,16 +136,17 @@ on() {
 # usage: printed PATTERN   The first line of the last command's output that matches, with its continuation lines.
 printed() { sed -z 's/\\\n//g' "$package/output" | grep -m 1 -oE -- "$1.*" | tr -s ' \t' ' '; }
 
-# usage: join_node NODE PREPARE_COMMAND JOIN_COMMAND
+# usage: join_node NODE PREPARE_COMMAND JOIN_COMMAND SIZE   SIZE is the number of members after the join.
 join_node() {
     on "$1" "$2"
     on "$1" "$3" --ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem \
         --apiserver-advertise-address "$(described ".nodes[] | select(.name == \"$1\") | .ip")"
+    until_ready "$4"
 }
 
 # usage: create_cluster FIRST_NODE
 create_cluster() {
-    local endpoint prepare join node
+    local endpoint prepare join node size=1
     endpoint=$(described '.api.loadBalancer | ltrimstr("https://")')
     # That file has the bed's mirror of images, and the settings of a kubelet that has no machine of its own.
     on "$1" "etcd-operator boot --control-plane-endpoint $endpoint" --config /etc/kubernetes/kubeadm.yaml --etcd-version "$(described .etcdVersion)"
@@ -153,9 +154,12 @@ create_cluster() {
     join=$(printed 'kubeadm join .*--control-plane')
     "$bed" take-credentials "$1"
     printf '\nFrom here on a client writes, and checks that no request fails and that each write is applied exactly once.\n'
-    under_load "$1" on "$1" "etcd-operator pivot --image $image --size 1"
+    under_load "$1" on "$1" "etcd-operator pivot --image $image"
     prepare=$(printed 'etcd-operator boot --join')
-    for node in $(nodes_without "$1"); do under_load "$1" join_node "$node" "$prepare" "$join"; done
+    for node in $(nodes_without "$1"); do
+        size=$((size < 3 ? size + 1 : 3))
+        under_load "$1" join_node "$node" "$prepare" "$join" "$size"
+    done
     until_api_servers_are_ready
 }
 
@@ -199,7 +203,7 @@ journey() {
     [ "${API_SERVER_ETCD:-relay}" = relay ] || echo "BED_RELAY=off has no effect here: etcd-operator boot always sets up the relay."
     step "Starting ${BED_NODES:-3} blank machines with kubeadm and the package" start_bed --kubeadm --blank
     create_cluster "$first"
-    under_load "$(nodes)" scale "$size"
+    [ "$(status .size)" = "$size" ] || under_load "$(nodes)" scale "$size"
     show kubectl etcd members
     delete_precious
     if [ "$size" -ge 3 ]; then
@@ -210,8 +214,8 @@ journey() {
     fi
     echo
     step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
-    # A bed that stays up keeps the size that was asked for.
-    [ "${KEEP:-}" = 1 ] || under_load "$(nodes)" scale 1
+    under_load "$(nodes)" scale 1
+    under_load "$(nodes)" scale "$size"
     show kubectl etcd undelete configmap/precious --yes
     show kubectl get configmap precious
     eventually has_no_warning

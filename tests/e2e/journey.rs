@@ -26,19 +26,26 @@ fn the_readmes_cluster_scales_heals_and_keeps_its_history() {
     admin.unnoticed("scaling to 1", &nodes, || fixture.scale(1, LIMIT));
     undelete_precious_object(&admin, &nodes[0]);
     admin.status_without_warning(&nodes[0]);
+    assert_size_is_chosen(&admin, 1);
     restore_to_marker(fixture, 1, |script| drop(admin.run_with_kubectl(&nodes[0], script)));
+    assert_size_is_chosen(&admin, 1);
 }
 
 fn grow_to_three_members(admin: &Admin, first: &Node) {
     let join_commands = admin.create_first_node(first);
-    let scale = admin.commands("Scale").remove(0);
-    assert!(!admin.status_without_warning(first).contains(&scale), "no node is free yet");
+    admin.status_without_warning(first);
+    assert_eq!(admin.fixture.members(), ["cp1-1"]);
     admin.join_others(&join_commands);
-    admin.fixture.until("the status gives the command that scales", LIMIT, || {
-        admin.status_without_warning(first).contains(&scale)
-    });
-    admin.scale_to_three();
     assert_eq!(admin.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
+}
+
+/// Nodes are free, so only the user's scaling keeps the size from growing again.
+fn assert_size_is_chosen(admin: &Admin, size: usize) {
+    let cluster = admin.fixture.cluster();
+    assert_eq!(cluster["spec"]["size"], size);
+    let annotations = &cluster["metadata"]["annotations"];
+    assert!(annotations["etcd.database.coreos.com/grows-from"].is_null(), "{annotations}");
+    assert_eq!(admin.fixture.members().len(), size);
 }
 
 /// After the compaction, only the backup has the object.

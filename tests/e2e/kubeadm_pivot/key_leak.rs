@@ -10,7 +10,7 @@ use super::credentials::{Credentials, Port};
 use super::page::{Admin, DEFAULT_ETCD, LIMIT};
 use crate::support::Fixture;
 use crate::support::backups::{assert_has_backup, create_marker};
-use crate::support::objects::{NAMESPACE, kubectl, status};
+use crate::support::objects::{NAMESPACE, kubectl, status, wait_ready};
 use crate::support::on_node::{OPERATOR, recover};
 use crate::support::runbook::Runbook;
 
@@ -30,7 +30,7 @@ fn a_new_ca_locks_the_old_keys_out_also_after_a_join_a_restore_and_a_recovery() 
     let (later, nodes) = machines.split_last().unwrap();
     let join_commands = admin.create_first_node(&nodes[0]);
     nodes[1..].iter().for_each(|node| admin.join(node, &join_commands));
-    admin.run_with_kubectl(&nodes[0], &admin.commands("Scale").join("\n"));
+    wait_ready(&admin.fixture, "kube-etcd", 3, LIMIT);
     let old_revision = back_up(&admin, &nodes[0]);
     let old = Credentials::copy(&admin, "old", nodes);
     old.assert_accepted(nodes);
@@ -43,9 +43,8 @@ fn a_new_ca_locks_the_old_keys_out_also_after_a_join_a_restore_and_a_recovery() 
         admin.run(node, &script(&admin, "9. Open etcd's ports again"));
     }
 
-    let [prepare, _] = join_commands;
     admin.unnoticed("the join", nodes, || {
-        admin.join(later, &[prepare, admin.new_join_command(&nodes[1])]);
+        admin.join(later, &admin.new_join_commands(&nodes[1]));
     });
     until_settled(&admin.fixture, 1);
     assert_eq!(old.try_on(later, &nodes[0], &[Port::Relay]), []);

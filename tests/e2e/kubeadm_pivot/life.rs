@@ -12,10 +12,10 @@ use crate::support::on_node::OPERATOR;
 fn a_cluster_pivots_grows_is_upgraded_and_replaces_its_first_node() {
     let admin = Admin::with_blank_nodes("1.33", 3, DEFAULT_ETCD);
     let nodes = admin.fixture.bed.options().all();
-    let prepare = create_three_members(&admin, &nodes);
+    create_three_members(&admin, &nodes);
     create_marker(&admin.fixture, "before");
     upgrade(&admin, &nodes);
-    replace_first_node(&admin, &nodes, &prepare.replace(&nodes[0].ip(), &nodes[1].ip()));
+    replace_first_node(&admin, &nodes);
     admin.fixture.assert_has_marker("before");
 }
 
@@ -34,11 +34,9 @@ fn the_newest_kubeadm_gets_three_members_of_etcd_3_7() {
     assert_eq!(admin.fixture.cluster()["spec"]["version"], "3.7.3");
 }
 
-/// Returns the command that prepares a further node.
-fn create_three_members(admin: &Admin, nodes: &[Node]) -> String {
+fn create_three_members(admin: &Admin, nodes: &[Node]) {
     let commands = admin.create_first_node(&nodes[0]);
     admin.join_others(&commands);
-    admin.scale_to_three();
     assert_eq!(admin.fixture.members(), ["cp1-1", "cp2-1", "cp3-1"]);
     for node in nodes {
         let disk = |path: &str| admin.fixture.bed.layout.disk(node, path);
@@ -51,7 +49,6 @@ fn create_three_members(admin: &Admin, nodes: &[Node]) -> String {
     }
     let status = admin.fixture.plugin(&["status"], 0, &[]);
     assert!(!status.contains("etcd.local") && !status.contains("does not use its relay"));
-    commands[0].clone()
 }
 
 /// kubeadm restarts the API server of the node that it upgrades, so the client uses the others.
@@ -79,14 +76,12 @@ fn upgrade(admin: &Admin, nodes: &[Node]) {
 }
 
 /// The operator's list of API servers has only that node and the load balancer.
-fn replace_first_node(admin: &Admin, nodes: &[Node], prepare: &str) {
+fn replace_first_node(admin: &Admin, nodes: &[Node]) {
     let (old, others) = nodes.split_first().unwrap();
-    let commands = admin.commands("Replace a node");
-    let (reset, on_another_node) = commands.split_first().unwrap();
     admin.unnoticed("the replacement", others, || {
-        admin.run(old, reset);
-        admin.run_with_kubectl(&others[0], &on_another_node.join("\n"));
-        admin.join(old, &[prepare.to_owned(), admin.new_join_command(&others[0])]);
+        admin.run(old, "kubeadm reset --force");
+        admin.run_with_kubectl(&others[0], &format!("kubectl delete node {}", old.name));
+        admin.join(old, &admin.new_join_commands(&others[0]));
         admin.fixture.until("the member is replaced", LIMIT, || {
             let members = admin.fixture.members();
             members.len() == 3 && members[0] != "cp1-1"

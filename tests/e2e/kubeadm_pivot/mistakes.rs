@@ -22,18 +22,43 @@ fn a_retry_a_join_without_a_relay_and_a_reset_of_one_of_two_members_are_cured() 
     let (code, refusal) = admin.attempt(second, &boot);
     assert!(code == 6 && refusal.contains("a cluster already responds"));
 
-    join_without_relay(&admin, second, &prepare, &join);
     renew_by_hand(&admin, first);
     name_local_etcd(&admin);
-    admin.fixture.scale(2, LIMIT);
-    create_marker(&admin.fixture, "with-two-members");
-
-    admin.run(second, "kubeadm reset --force");
-    assert!(recover(first, &["--yes"]).unwrap().contains("has every acknowledged write"));
-    admin.fixture.bed.wait_api().unwrap();
-    admin.fixture.assert_has_marker("with-two-members");
+    join_without_relay(&admin, second, &prepare, &join);
+    wait_ready(&admin.fixture, "kube-etcd", 2, LIMIT);
+    reset_one_of_two_members(&admin, second, first);
     let (code, refusal) = admin.attempt(second, &boot);
     assert!(code == 6 && refusal.contains("boot --join"));
+}
+
+/// The client writes until the reset, and each acknowledged write must be there after the recovery.
+fn reset_one_of_two_members(admin: &Admin, victim: &Node, survivor: &Node) {
+    let server = admin.api_server(survivor);
+    let create = |name: &String| {
+        let args = ["create", "configmap", name, "--request-timeout=10s", "--server", &server];
+        admin.fixture.bed.kubectl(&args).is_ok()
+    };
+    create_marker(&admin.fixture, "with-two-members");
+    let mut acknowledged = Vec::new();
+    std::thread::scope(|scope| {
+        let reset = scope.spawn(|| admin.run(victim, "kubeadm reset --force"));
+        let names = (0..).map(|number| format!("during-the-reset-{number}"));
+        acknowledged.extend(names.take_while(|_| !reset.is_finished()).filter(create));
+    });
+
+    let command = format!("/{OPERATOR}/bin/keeper recover");
+    admin.fixture.until("doctor names the command", LIMIT, || {
+        let (code, findings) = doctor(survivor, &admin.fixture, &[]);
+        code == 3 && findings.contains(&format!("`{command}`"))
+    });
+    let recovered = admin.run(survivor, &format!("echo y | {command}"));
+    assert!(recovered.contains("has every acknowledged write"));
+    admin.fixture.bed.wait_api().unwrap();
+    admin.fixture.assert_has_marker("with-two-members");
+    let listed = kubectl(&admin.fixture, &["get", "configmaps", "--output=name"]);
+    for name in acknowledged {
+        assert!(listed.contains(&format!("/{name}\n")), "{name} is lost");
+    }
 }
 
 /// kubeadm then runs its own etcd, so the data of boot etcd is not the cluster's.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::{Installer, Options, node};
 
+use crate::support::objects::wait_ready;
 use crate::support::runbook::Runbook;
 use crate::support::user::unpack_package;
 use crate::support::workload::{ADAPTIVE, assert_unnoticed, under_workload_on};
@@ -103,14 +104,14 @@ impl Admin {
     /// Pivots under the client's workload. Returns the two commands that were printed for the other nodes.
     pub fn create_first_node(&self, first: &Node) -> [String; 2] {
         let [boot, init, pivot] = self.first_commands();
-        self.run(first, &boot);
+        let booted = self.run(first, &boot);
+        assert!(booted.contains(&format!("  {init}\n  {pivot}\n")), "{booted}");
         let join = join_command(&self.run(first, &init));
         self.fixture.bed.take_credentials_of_boot(first).unwrap();
         let mut printed = String::new();
         self.unnoticed("the pivot", std::slice::from_ref(first), || {
             printed = self.run(first, &pivot);
         });
-        assert!(printed.contains(&self.commands("Scale")[0]), "{printed}");
         let prepare = line_with(&printed, "etcd-operator boot --join");
         let documented = self.commands("Join the other nodes").remove(0);
         assert!(prepare.starts_with(&documented.replace("10.0.0.1", &first.ip())), "{prepare}");
@@ -124,25 +125,21 @@ impl Admin {
         self.until_api_server_is_ready(node);
     }
 
-    /// Joins the other nodes, while the client uses the first.
+    /// Joins the other nodes, while the client uses the first. Each join must add a member, up to three.
     pub fn join_others(&self, commands: &[String; 2]) {
         let nodes = self.fixture.bed.options().all();
         self.unnoticed("the joins", &nodes[..1], || {
-            nodes[1..].iter().for_each(|node| self.join(node, commands));
+            for (node, count) in nodes[1..].iter().zip(2..) {
+                self.join(node, commands);
+                wait_ready(&self.fixture, "kube-etcd", count.min(3), LIMIT);
+            }
         });
     }
 
-    /// Runs the section "Scale" under the client's workload.
-    pub fn scale_to_three(&self) {
-        let nodes = self.fixture.bed.options().all();
-        self.unnoticed("scaling", &nodes, || {
-            self.run_with_kubectl(&nodes[0], &self.commands("Scale").join("\n"));
-        });
-    }
-
-    /// Runs the section "Add a node" on a node of the cluster. Returns the command that joins.
-    pub fn new_join_command(&self, on: &Node) -> String {
-        join_command(&self.run_with_kubectl(on, &self.commands("Add a node").join("\n")))
+    /// Runs the section "Add a node" on a node of the cluster. Returns the two commands that join.
+    pub fn new_join_commands(&self, on: &Node) -> [String; 2] {
+        let printed = self.run(on, &self.commands("Add a node").join("\n"));
+        [line_with(&printed, "etcd-operator boot --join"), join_command(&printed)]
     }
 
     /// Waits until `kubectl etcd status` is healthy and has no warning, and returns its screen. A

@@ -68,16 +68,15 @@ fn create_cluster(admin: &Admin, nodes: &[Node]) {
     let initialized = admin.run(&nodes[0], &init);
     admin.fixture.bed.take_credentials_of_boot(&nodes[0]).unwrap();
     let pivoted = admin.run(&nodes[0], &pivot);
-    grow(admin, nodes, [&pivoted, &initialized], &admin.commands("Scale")[0]);
+    grow(admin, nodes, [&pivoted, &initialized]);
 }
 
-/// Joins the other nodes as `pivot` and `kubeadm init` have printed, and runs the command `scale`.
-fn grow(admin: &Admin, nodes: &[Node], [pivoted, initialized]: [&str; 2], scale: &str) {
+/// Joins the other nodes as `pivot` and `kubeadm init` have printed, and waits for their members.
+fn grow(admin: &Admin, nodes: &[Node], [pivoted, initialized]: [&str; 2]) {
     let commands = [line_with(pivoted, "etcd-operator boot --join"), join_command(initialized)];
     for node in &nodes[1..] {
         admin.join(node, &commands);
     }
-    admin.run_with_kubectl(&nodes[0], scale);
     wait_ready(&admin.fixture, "kube-etcd", 3, LIMIT);
 }
 
@@ -145,9 +144,7 @@ fn follow_steps_of_rebuild(admin: &Admin, steps: &str, lost: &[Node], new: &[Nod
     let initialized = admin.run(first, &line_with(&booted, "kubeadm init"));
     let names = Vec::from_iter(lost.iter().map(|node| node.name.as_str())).join(" ");
     admin.run_with_kubectl(first, &line_with(steps, "kubectl delete node").replace("NAME", &names));
-    let (before_pivot, after_pivot) = steps.split_once("etcd-operator pivot").unwrap();
-    let scale = "kubectl -n kube-system scale";
-    admin.run_with_kubectl(first, &line_with(before_pivot, scale));
+    assert!(!steps.contains("--replicas"), "{steps}");
     let pivoted = admin.run(first, &line_with(steps, "etcd-operator pivot"));
-    grow(admin, new, [&pivoted, &initialized], &line_with(after_pivot, scale));
+    grow(admin, new, [&pivoted, &initialized]);
 }

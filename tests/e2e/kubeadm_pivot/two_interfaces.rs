@@ -30,7 +30,7 @@ fn machines_with_two_interfaces_a_mirror_and_another_port_get_three_members() {
     let cure_of_third = join_without_node_ip(&admin, third, &prepare, &renewed_join);
 
     admin.unnoticed("scaling", &nodes, || {
-        admin.run_with_kubectl(first, &admin.commands("Scale")[0]);
+        admin.run_with_kubectl(first, "kubectl -n kube-system scale etcd/kube-etcd --replicas=3");
         until_blocked_by(&admin, &format!("cp2 shares its InternalIP {NAT_ADDRESS} with cp3"));
         admin.run(second, &cure_of_second);
         // The address is now that of one node only, like a public address.
@@ -68,7 +68,8 @@ fn outlive_certificate_key(admin: &Admin, late: &Node, join: &str, in_cluster: &
     kubectl(&admin.fixture, &["delete", "secret", "kubeadm-certs", "-n", NAMESPACE]);
     let (code, refusal) = admin.attempt(late, &join_at_own_address(admin, late, join));
     assert!(code != 0 && refusal.contains("kubeadm-certs"));
-    admin.new_join_command(in_cluster)
+    let [_, join] = admin.new_join_commands(in_cluster);
+    join
 }
 
 fn until_blocked_by(admin: &Admin, cause: &str) {

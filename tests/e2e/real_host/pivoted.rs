@@ -59,7 +59,7 @@ fn pivot_as_in_the_readme(host: &Host) {
     host.run(&command("etcd-operator boot --control-plane-endpoint api.example.com:6443"));
     let init = command("kubeadm init --config /etc/kubernetes/kubeadm-boot.yaml --upload-certs");
     host.run(&format!("{init} {KUBEADM_FLAGS}"));
-    let pivot = format!("etcd-operator pivot --image localhost/etcd-operator:v{VERSION} --size 1");
+    let pivot = format!("etcd-operator pivot --image localhost/etcd-operator:v{VERSION}");
     host.run(&format!("unset KUBECONFIG; {}", command(&pivot)));
 }
 

@@ -2,13 +2,12 @@
 
 use super::read;
 
-/// How each command starts. The demo has variables for the address, the image and the size.
-const COMMANDS: [&str; 5] = [
+/// How each command starts. The demo has variables for the address and the image.
+const COMMANDS: [&str; 4] = [
     "etcd-operator boot --control-plane-endpoint ",
     "kubeadm init --config /etc/kubernetes/kubeadm-boot.yaml --upload-certs",
     "etcd-operator pivot --image ",
     "etcd-operator boot --join",
-    "kubectl -n kube-system scale etcd/kube-etcd --replicas=",
 ];
 
 fn first_line_with<'a>(document: &'a str, start: &str) -> Option<&'a str> {
