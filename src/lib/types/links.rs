@@ -4,8 +4,6 @@
 pub const INSTALL: &str = "docs/install.md";
 /// The pivot of a new cluster with kubeadm.
 pub const KUBEADM_PIVOT: &str = "docs/kubeadm-pivot.md";
-/// The join of a control-plane node, also after kubeadm's certificate key has expired.
-pub const ADD_A_NODE: &str = "docs/kubeadm-pivot.md#add-a-node";
 /// The permissions that each command needs.
 pub const SECURITY: &str = "docs/security.md";
 /// The way back from data that a power cut has damaged.

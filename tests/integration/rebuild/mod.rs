@@ -1,6 +1,7 @@
 //! `etcd-operator rebuild` with the real kubeadm, etcd and API server, up to the step that needs a
 //! kubelet. `tests/e2e/rebuild` has the rest.
 
+mod growth;
 mod harness;
 mod other_machines;
 mod rehearsal;

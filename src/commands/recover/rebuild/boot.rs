@@ -3,14 +3,17 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::default_version;
+use etcd_operator_api::growth::{self, GROWS_FROM};
 use etcd_operator_backup::keys::{Bundle, File, Unsaved};
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::yaml;
 use etcd_operator_node::boot;
 use etcd_operator_node::contract::API_SERVER_PKI;
-use etcd_operator_node::kubeadm::documents::{CLUSTER, INIT};
+use etcd_operator_node::kubeadm::documents::{CLUSTER, INIT, set};
 use etcd_operator_types::url;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::args::RebuildArgs;
@@ -89,13 +92,16 @@ pub(super) fn plan(
 
     let data_dir = args.boot_data_dir.clone();
     let mut member = NewMember::new(data, &args.boot_name, peer_url, data_dir);
+    let mut object = datastore.object.clone();
     // The controller adds one to the lineage. The result must exceed all in the store, or the next
     // rebuild would take an abandoned history for the newest.
-    if datastore.lineage() < data.last_lineage() {
-        let mut object = datastore.object.clone();
-        if let Some(lineage) = object.pointer_mut("/status/lineage") {
-            *lineage = data.last_lineage().into();
-        }
+    if let Some(lineage) = object.pointer_mut("/status/lineage") {
+        *lineage = datastore.lineage().max(data.last_lineage()).into();
+    }
+    if !kubeadm.is_empty() && is_size_automatic(datastore) {
+        grow_from_one_member(&mut object);
+    }
+    if object != datastore.object {
         member.edits.puts.insert(datastore.key.clone(), object.to_string().into());
     }
     for (key, mut backup) in edited_backups {
@@ -107,6 +113,19 @@ pub(super) fn plan(
     let mut report = Report { next_steps, ..Report::new(Outcome::Prepared, data) };
     report.warnings.extend(warnings);
     Ok(Plan { member, old_api, actions: vec![reminder], report })
+}
+
+fn is_size_automatic(datastore: &Datastore) -> bool {
+    EtcdCluster::deserialize(&datastore.object).is_ok_and(|cluster| growth::is_automatic(&cluster))
+}
+
+/// Makes the EtcdCluster what the first pivot asked for, so that each join adds a member again.
+fn grow_from_one_member(cluster: &mut Value) {
+    set(cluster, "/spec/size", json!(1));
+    let annotations = cluster.pointer_mut("/metadata/annotations");
+    if let Some(grows_from) = annotations.and_then(|all| all.get_mut(GROWS_FROM)) {
+        *grows_from = json!("1");
+    }
 }
 
 /// Makes the keys what `boot` expects on the machine. Returns warnings about saved files of another
@@ -194,19 +213,18 @@ fn steps_with_kubeadm(objects: &Objects<'_>, datastore: &Datastore) -> Result<Ve
     ];
     // A pivot needs a node for each member, and the other nodes can join only after it.
     let size = datastore.object.pointer("/spec/size").and_then(Value::as_i64);
-    let larger_size = size.filter(|size| *size > 1);
+    let is_automatic = is_size_automatic(datastore);
+    let larger_size = size.filter(|size| *size > 1 && !is_automatic);
     let scale = format!("kubectl -n {} scale etcd/{}", datastore.namespace(), datastore.name());
     steps.extend(larger_size.map(|_| format!("Start with one member: {scale} --replicas=1")));
     steps.push(format!(
         "Pivot: etcd-operator pivot --restored {names} --image {}",
         image.unwrap_or_else(|| "IMAGE".to_owned())
     ));
-    steps.extend(larger_size.map(|size| {
-        format!(
-            "Join the other control-plane nodes as `pivot` and `kubeadm init` say, and then run: \
-             {scale} --replicas={size}"
-        )
-    }));
+    let join = "Join the other control-plane nodes as `pivot` and `kubeadm init` say";
+    steps.extend(is_automatic.then(|| join.to_owned()));
+    steps
+        .extend(larger_size.map(|size| format!("{join}, and then run: {scale} --replicas={size}")));
     Ok(steps)
 }
 
