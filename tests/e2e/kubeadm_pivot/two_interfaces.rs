@@ -29,8 +29,7 @@ fn machines_with_two_interfaces_a_mirror_and_another_port_get_three_members() {
     let renewed_join = outlive_certificate_key(&admin, third, &join, second);
     let cure_of_third = join_without_node_ip(&admin, third, &prepare, &renewed_join);
 
-    admin.unnoticed("scaling", &nodes, || {
-        admin.run_with_kubectl(first, "kubectl -n kube-system scale etcd/kube-etcd --replicas=3");
+    admin.unnoticed("the growth", &nodes, || {
         until_blocked_by(&admin, &format!("cp2 shares its InternalIP {NAT_ADDRESS} with cp3"));
         admin.run(second, &cure_of_second);
         // The address is now that of one node only, like a public address.

@@ -3,10 +3,9 @@
 //! kubeadm has one member on each control-plane node. Without growth, the first node would have the
 //! only copy of the data, and `kubeadm reset` on that node would erase it.
 
-use super::placement;
 use crate::base::quorum::is_healthy;
 use crate::base::seated;
-use crate::{AgentView, Etcd, Node, NodeName, Observed};
+use crate::{AgentView, Etcd, Node, NodeName, Observed, Readiness};
 
 /// The smallest size that tolerates the loss of a node. Whether more members are worth their slower
 /// writes is the user's decision.
@@ -27,13 +26,15 @@ pub fn larger_size(o: &Observed, labeled: &[NodeName]) -> Option<u32> {
     let serves_api = |node: &Node| {
         o.api_servers.iter().any(|server| server.node == node.name && !server.lists.is_empty())
     };
-    // The size never falls, so only a node counts that can take its member now.
-    let can_take_member = |node: &Node| {
+    // The size never falls, so a node that is down or leaving does not count. A node with a wrong
+    // address does, so that the status names that cause instead of calling one member healthy.
+    let has_joined = |node: &Node| {
         (serves_api(node) || labeled.contains(&node.name))
             && node.agent == AgentView::Fresh
-            && placement::cause(o, node).is_none()
+            && node.readiness != Readiness::NotReady
+            && !node.cordoned
     };
-    let nodes = o.nodes.iter().filter(|node| has_member(node) || can_take_member(node)).count();
+    let nodes = o.nodes.iter().filter(|node| has_member(node) || has_joined(node)).count();
     let size = u32::try_from(nodes).map_or(LARGEST_SIZE, |nodes| nodes.min(LARGEST_SIZE));
     (size > o.spec.size).then_some(size)
 }

@@ -29,7 +29,7 @@ fn the_size_grows_with_each_node_up_to_three_and_never_falls() {
 }
 
 #[test]
-fn a_node_that_cannot_take_a_member_does_not_count() {
+fn a_node_that_is_down_or_leaving_does_not_count() {
     let changes: [fn(&mut Observed); 5] = [
         |o| o.nodes[1].readiness = Readiness::NotReady,
         |o| o.nodes[1].cordoned = true,
@@ -52,6 +52,15 @@ fn a_labeled_worker_a_node_without_a_network_add_on_and_a_cordoned_member_count(
     o.nodes[1].readiness = Readiness::NoNetworkYet;
     assert_eq!(larger_size(&o, &[]), Some(2));
     assert_eq!(larger_size(&o, &[name(3)]), Some(3));
+}
+
+#[test]
+fn a_node_with_a_wrong_address_counts_so_that_the_cause_is_reported() {
+    let mut o = control_plane(1, 2);
+    o.nodes[1].obstacle = Some(crate::Obstacle::NoAddress);
+    assert_eq!(larger_size(&o, &[]), Some(2));
+    o.spec.size = 2;
+    holds(&o, HoldReason::NotEnoughNodes, "cp2");
 }
 
 #[test]
