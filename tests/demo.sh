@@ -215,9 +215,9 @@ journey() {
     echo
     step "Cutting the power of all nodes, and waiting until etcd is healthy again" power_cut
     under_load "$(nodes)" scale 1
-    under_load "$(nodes)" scale "$size"
     show kubectl etcd undelete configmap/precious --yes
     show kubectl get configmap precious
+    under_load "$(nodes)" scale "$size"
     eventually has_no_warning
     show kubectl etcd status
 }
