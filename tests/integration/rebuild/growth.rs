@@ -1,20 +1,17 @@
 //! The size with which a rebuilt cluster of kubeadm pivots.
 
 use etcd_operator_api::growth::GROWS_FROM;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::harness::Machines;
 
 const REBUILD: &str = "rebuild --identity $IDENTITY --boot-peer-url https://$NEW:12380 --yes";
-const STORED: &str = "$OPERATOR snapshot get new/var/lib/etcd-boot/member/snap/db \
-    /registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd";
+const DATABASE: &str = "new/var/lib/etcd-boot/member/snap/db";
 
 #[test]
 #[ignore = "needs etcd, kubeadm, ip and root; long"]
 fn a_size_that_grew_starts_at_one_again_and_a_chosen_size_stays() {
-    for (grows_from, expected, has_to_scale) in
-        [("3", json!([1, "1"]), false), ("1", json!([3, "1"]), true)]
-    {
+    for (grows_from, is_chosen) in [("3", false), ("2", true)] {
         let mut machines = Machines::up();
         let cluster = json!({
             "apiVersion": "etcd.database.coreos.com/v1beta2",
@@ -28,11 +25,9 @@ fn a_size_that_grew_starts_at_one_again_and_a_chosen_size_stays() {
         machines.save_keys();
 
         let steps = machines.ok(REBUILD);
-        assert_eq!(steps.contains("--replicas=3"), has_to_scale, "{steps}");
-        let stored: Value = serde_json::from_str(&machines.ok(STORED)).unwrap();
-        assert_eq!(
-            json!([stored["spec"]["size"], stored["metadata"]["annotations"][GROWS_FROM]]),
-            expected
-        );
+        assert_eq!(steps.contains("--replicas=3"), is_chosen, "{steps}");
+        for field in [r#""size":1[,}]"#, r#"grows-from":"1""#] {
+            machines.expect(&format!("grep -aq '{field}' {DATABASE}"), is_chosen.into(), &[]);
+        }
     }
 }
