@@ -11,6 +11,8 @@ pub const LEADER: &str = "etcd.database.coreos.com/leader";
 pub const DEFRAGMENT: &str = "etcd.database.coreos.com/defragment";
 /// The name of the continuous EtcdBackup that a new datastore gets.
 pub const DEFAULT_BACKUP: &str = "default";
+/// The Secret for backups that the controller may read in every installation.
+pub const DEFAULT_BACKUP_SECRET: &str = "etcd-backup";
 /// The label of that EtcdBackup, which tells it from a user's of the same name.
 pub const MANAGED_BY: (&str, &str) = ("app.kubernetes.io/managed-by", "etcd-operator");
 /// The name of the Lease that the leading controller holds.

@@ -130,13 +130,15 @@ fn the_keys_are_never_requested_for_a_recipient_that_the_cluster_may_hold() {
 #[ignore = "needs etcd, Kubernetes and age; long"]
 fn the_keys_are_requested_for_a_backups_own_recipients_while_the_nodes_copies_stay_plain() {
     let api = api_with_crds();
-    let [drill, user, of_suspended] = [(); 3].map(|()| KeyPair::generate());
+    let [drill, user, of_suspended, added, stranger] = [(); 5].map(|()| KeyPair::generate());
     for (name, pair) in [("etcd-backup", &drill), ("earlier", &of_suspended)] {
         let identity = format!("--from-literal=identity={}", pair.private);
         api.ok(&["create", "secret", "generic", name, "-n", "kube-system", &identity], None);
     }
     let mut spec = self_hosted(BOOT_ENDPOINT);
     spec["backupKeys"] = true.into();
+    spec["backupKeyRecipients"] =
+        json!([drill.public, user.public, of_suspended.public, added.public]);
     api.create(&cluster("kube-etcd", spec));
     let member = json!({"clusterName": "kube-etcd", "nodeName": "cp1", "role": "Member"});
     api.create(&object("EtcdMember", "kube-etcd-cp1", member));
@@ -146,9 +148,14 @@ fn the_keys_are_requested_for_a_backups_own_recipients_while_the_nodes_copies_st
     let mut far = yearly;
     far["storageType"] = "S3".into();
     far["s3"] = json!({"path": "b/p", "endpoint": "https://127.0.0.1", "awsSecret": "absent"});
-    let recipients = json!([drill.public, user.public, of_suspended.public]);
+    let recipients = json!([drill.public, user.public, of_suspended.public, stranger.public]);
     far["encryption"] = json!({"recipients": recipients, "identitySecret": "etcd-backup"});
     api.create(&object("EtcdBackup", "far", far.clone()));
+    // The EtcdCluster does not name this recipient, and the Secret has no key.
+    api.ok(&["create", "secret", "generic", "empty", "-n", "kube-system"], None);
+    let mut unrelated = far.clone();
+    unrelated["encryption"] = json!({"recipients": [stranger.public, KeyPair::generate().public], "identitySecret": "empty"});
+    api.create(&object("EtcdBackup", "unrelated", unrelated));
     far["suspend"] = true.into();
     for (name, secret) in [("suspended", "earlier"), ("left-over", "deleted")] {
         far["encryption"]["identitySecret"] = secret.into();
@@ -162,8 +169,10 @@ fn the_keys_are_requested_for_a_backups_own_recipients_while_the_nodes_copies_st
     assert_eq!(recipients, user.public);
     assert_eq!([of_member(".spec.recipients"), of_member(".spec.keys.backups")], ["", ""]);
 
+    let status = || api.field("etcdbackup", "unrelated", ".status.keys.message");
+    wait_for_text("the way out is named", status, |text| text.contains("spec.backupKeyRecipients"));
+
     // The Secret still has the drill's key when no object names that Secret any more.
-    let added = KeyPair::generate();
     let encryption = json!({"identitySecret": null, "recipients": [drill.public, added.public]});
     let patch = json!({"spec": {"encryption": encryption}}).to_string();
     api.ok(

@@ -121,16 +121,34 @@ async fn release_cluster(
     deleted.map_err(InstallError::api("cannot delete the default EtcdBackup"))?;
     let deleted = retry::delete(&api, &cluster).await;
     deleted.map_err(InstallError::api(format!("cannot delete EtcdCluster {name}")))?;
-    if let Some(keys) = cluster.spec.backup_encryption {
-        let mut flags =
-            Vec::from_iter(keys.recipients.iter().map(|key| format!("--recipient {key}")));
-        flags.extend(cluster.spec.backup_keys.then(|| "--backup-keys".to_owned()));
-        etcd_operator_command::output::errln!(
-            "Note: the backups were encrypted. To keep that if you adopt again, pass: {}",
-            flags.join(" ")
-        );
+    for note in notes_on_keys(&cluster.spec) {
+        etcd_operator_command::output::errln!("Note: {note}");
     }
     Ok(())
+}
+
+/// What the deleted EtcdCluster has said about keys, and how to say it again after a new adoption.
+/// No EtcdBackup can keep that, because only the EtcdCluster may allow a recipient of the CAs' keys.
+fn notes_on_keys(spec: &etcd_operator_api::cluster::EtcdClusterSpec) -> Vec<String> {
+    let flags = |keys: &[String]| {
+        Vec::from_iter(keys.iter().map(|key| format!("--recipient {key}"))).join(" ")
+    };
+    let mut notes = Vec::new();
+    if let Some(keys) = &spec.backup_encryption {
+        notes.push(format!(
+            "the backups were encrypted. To keep that if you adopt again, pass: {}{}",
+            flags(&keys.recipients),
+            if spec.backup_keys { " --backup-keys" } else { "" }
+        ));
+    }
+    if spec.backup_keys && !spec.backup_key_recipients.is_empty() {
+        notes.push(format!(
+            "the control plane's keys are no longer backed up. If you adopt again, then run: \
+             kubectl etcd offsite {}",
+            flags(&spec.backup_key_recipients)
+        ));
+    }
+    notes
 }
 
 /// Deletes the released EtcdMembers. Those of a datastore have no owner, so they are not
@@ -175,4 +193,16 @@ async fn await_cleanup(client: &Client, namespace: &str) -> Result<Installed, Ku
         }
     }
     Err(KubeadmError::TimedOut(follower.waiting_for))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_keys_that_offsite_has_set_up_are_not_dropped_silently() {
+        let spec = json!({"backupKeys": true, "backupKeyRecipients": ["age1a"]});
+        let notes = notes_on_keys(&serde_json::from_value(spec).unwrap()).concat();
+        assert!(notes.ends_with("kubectl etcd offsite --recipient age1a"), "{notes}");
+    }
 }

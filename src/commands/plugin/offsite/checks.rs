@@ -4,13 +4,14 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_backup::{self as backup, Address, Listing, Manifest, Provider};
 use etcd_operator_client::stores::configure_planned_bucket;
 use etcd_operator_command::output::errln;
+use etcd_operator_types::names::DEFAULT_BACKUP_SECRET;
 use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use kube::api::PostParams;
 use kube::{Api, ResourceExt as _};
 use serde_json::json;
 
 use super::destination::Destination;
-use super::existing::{DEFAULT_SECRET, Existing};
+use super::existing::Existing;
 use super::plan::Plan;
 use super::refusal::Refusal;
 use crate::error::KubectlError;
@@ -54,7 +55,7 @@ async fn check_controller(session: &Session, secret: &str) -> Result<(), Kubectl
     if lease::leadership(session).await? != Leadership::Held {
         return Err(KubectlError::NoController);
     }
-    if secret == DEFAULT_SECRET {
+    if secret == DEFAULT_BACKUP_SECRET {
         return Ok(());
     }
     let namespace = &session.namespace;

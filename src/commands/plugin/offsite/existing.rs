@@ -8,6 +8,7 @@ use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_backup::Identities;
 use etcd_operator_client::stores::text;
 use etcd_operator_command::mode::Mode;
+use etcd_operator_types::names::DEFAULT_BACKUP_SECRET;
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kube::api::ListParams;
@@ -15,9 +16,6 @@ use kube::api::ListParams;
 use super::refusal::Refusal;
 use crate::error::KubectlError;
 use crate::session::Session;
-
-/// The Secret that the controller may read in every installation.
-pub(super) const DEFAULT_SECRET: &str = "etcd-backup";
 
 /// The objects before any change.
 pub(super) struct Existing {
@@ -47,7 +45,7 @@ impl Existing {
         }
         let bucket = backup.as_ref().and_then(|backup| backup.spec.bucket());
         let in_use = bucket.as_ref().map(credentials_secret).filter(|name| !name.is_empty());
-        let secret_name = secret_name.or(in_use).unwrap_or(DEFAULT_SECRET).to_owned();
+        let secret_name = secret_name.or(in_use).unwrap_or(DEFAULT_BACKUP_SECRET).to_owned();
         let secret = get_secret(session, &secret_name).await?;
 
         let backups = backup.iter().chain(&others);

@@ -2,6 +2,9 @@
 //!
 //! The drills' private key is in a Secret, and so is lost with the cluster. The controller never
 //! encrypts the control plane's keys to it. So at least one other key must be outside of the cluster.
+//!
+//! Only the keys on the command line are allowed to open the control plane's keys. A recipient that is
+//! only in the EtcdBackup may have been added by somebody who must not have the CAs.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};
@@ -17,8 +20,11 @@ use super::refusal::Refusal;
 /// The keys of the backup.
 pub(super) struct Keys {
     pub(super) encryption: BackupEncryption,
-    /// The recipients whose private keys are in no Secret of the cluster.
+    /// The recipients whose private keys are in no Secret of the cluster, and open all that a
+    /// rebuild needs.
     pub(super) outside: Vec<String>,
+    /// `spec.backupKeyRecipients` of the EtcdCluster.
+    pub(super) of_control_plane: Vec<String>,
     pub(super) file: Option<KeyFile>,
     /// The drills' key, if it is not in its Secret yet.
     pub(super) new_drill_key: Option<Identities>,
@@ -60,6 +66,12 @@ impl Keys {
             return Err(Refusal::KeyInCluster);
         }
 
+        let mut cluster = existing.cluster.spec.clone();
+        for key in &given {
+            if !cluster.allows_keys_for(key) {
+                cluster.backup_key_recipients.push(key.clone());
+            }
+        }
         if !drill.iter().any(|key| recipients.contains(key)) {
             given.extend(drill.into_iter().next());
         }
@@ -68,14 +80,16 @@ impl Keys {
                 recipients.push(key);
             }
         }
-        let outside =
-            Vec::from_iter(recipients.iter().filter(|key| !inside.contains(key)).cloned());
+        let mut outside = recipients.clone();
+        outside.retain(|key| !inside.contains(key));
+        outside.retain(|key| !existing.has_control_plane() || cluster.allows_keys_for(key));
         if outside.is_empty() {
             return Err(Refusal::NoKey);
         }
         check_recipients(&[recipients.as_slice(), &known].concat())?;
         let encryption = BackupEncryption { recipients, identity_secret: Some(identity_secret) };
-        Ok(Self { encryption, outside, file, new_drill_key })
+        let of_control_plane = cluster.backup_key_recipients;
+        Ok(Self { encryption, outside, of_control_plane, file, new_drill_key })
     }
 
     /// Whether a recipient's private key exists only in this process so far.

@@ -74,7 +74,7 @@ pub(crate) struct Offsite {
     #[command(flatten)]
     bucket_ca: BucketCaFlag,
     /// Print the EtcdBackup for Git, and do not apply it. The key file, the Secret and
-    /// spec.backupKeys of the EtcdCluster are still written, unless you add --dry-run.
+    /// the fields of the EtcdCluster are still written, unless you add --dry-run.
     #[arg(long)]
     manifests: bool,
     /// Run the checks and show the plan, but change nothing.

@@ -24,7 +24,7 @@ const WEEK_IN_SECONDS: i64 = 7 * 86_400;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Write {
     Secret,
-    /// `spec.backupKeys`.
+    /// `spec.backupKeys` and `spec.backupKeyRecipients`.
     Cluster,
     Backup,
 }
@@ -41,6 +41,7 @@ pub(super) struct Plan<'a> {
     existing: &'a Existing,
     pub(super) secret: Secret,
     pub(super) spec: EtcdBackupSpec,
+    key_recipients: Vec<String>,
 }
 
 /// An object as it is kept in Git, with its fields in the usual order.
@@ -75,13 +76,16 @@ impl<'a> Plan<'a> {
         if let Some((continuous, seconds)) = spec.continuous.as_mut().zip(window) {
             continuous.window_in_second = i64::try_from(seconds).unwrap_or(i64::MAX);
         }
-        Ok(Self { existing, secret: wanted_secret(existing, destination, keys), spec })
+        let secret = wanted_secret(existing, destination, keys);
+        Ok(Self { existing, secret, spec, key_recipients: keys.of_control_plane.clone() })
     }
 
     /// The writes that would change something.
     pub(super) fn writes(&self) -> Vec<Write> {
         let Existing { cluster, backup, .. } = self.existing;
-        let needs_keys = self.existing.has_control_plane() && !cluster.spec.backup_keys;
+        let has_keys =
+            cluster.spec.backup_keys && cluster.spec.backup_key_recipients == self.key_recipients;
+        let needs_keys = self.existing.has_control_plane() && !has_keys;
         let is_current = backup.as_ref().is_some_and(|backup| backup.spec == self.spec);
         let writes = [
             (!self.changed_entries().is_empty()).then_some(Write::Secret),
@@ -129,7 +133,7 @@ impl<'a> Plan<'a> {
                 written.map(|_| None).map_err(|error| session.explain("secrets", error))
             }
             Write::Cluster => {
-                let change = Patch::Merge(json!({"spec": {"backupKeys": true}}));
+                let change = Patch::Merge(json!({"spec": self.cluster_fields()}));
                 let api = session.api::<EtcdCluster>();
                 let written = api.patch(&cluster.name_any(), &patch, &change).await;
                 written.map(|_| None).map_err(|error| session.explain("etcdclusters", error))
@@ -148,6 +152,14 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// The fields of the EtcdCluster's spec.
+    fn cluster_fields(&self) -> Value {
+        if self.key_recipients.is_empty() {
+            return json!({"backupKeys": true});
+        }
+        json!({"backupKeys": true, "backupKeyRecipients": self.key_recipients})
+    }
+
     /// What a write changes, for the user.
     pub(super) fn describe(&self, write: Write) -> String {
         let Existing { cluster, name, secret_name, .. } = self.existing;
@@ -155,7 +167,9 @@ impl<'a> Plan<'a> {
             Write::Secret => {
                 format!("Secret {secret_name} ({})", self.changed_entries().join(", "))
             }
-            Write::Cluster => format!("spec.backupKeys of EtcdCluster {}", cluster.name_any()),
+            Write::Cluster => {
+                format!("spec.backupKeys and its recipients in EtcdCluster {}", cluster.name_any())
+            }
             Write::Backup => format!("EtcdBackup {name}"),
         }
     }
@@ -188,8 +202,9 @@ impl<'a> Plan<'a> {
             format!("# Needs Secret {secret_name}, which must not be in Git in the clear.\n");
         if self.existing.has_control_plane() {
             text += &format!(
-                "# If EtcdCluster {} is in Git too, set spec.backupKeys: true there.\n",
-                cluster.name_any()
+                "# If EtcdCluster {} is in Git too, add to its spec: {}\n",
+                cluster.name_any(),
+                self.cluster_fields()
             );
         }
         Ok(text + &serde_saphyr::to_string(&manifest)?)

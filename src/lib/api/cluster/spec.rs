@@ -188,10 +188,20 @@ pub struct EtcdClusterSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_encryption: Option<BackupEncryption>,
     /// Saves the control plane's keys with every encrypted EtcdBackup of this cluster: the CAs, the
-    /// service accounts' keys and the encryption configuration. They are encrypted on their node to
-    /// the recipients of those EtcdBackups, except any whose private key is in an `identitySecret`.
+    /// service accounts' keys and the encryption configuration. They are encrypted on their node, and
+    /// only to recipients that are in `backupEncryption` or `backupKeyRecipients`. A recipient whose
+    /// private key is in an `identitySecret` is left out.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backup_keys: bool,
+    /// Public keys of age to which the control plane's keys may be encrypted, in addition to those
+    /// of `backupEncryption`. An EtcdBackup with its own `spec.encryption` gets the keys only for
+    /// those of its recipients that this cluster names. `kubectl etcd offsite` adds your key here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 16), inner(length(max = 2048)))]
+    #[x_kube(validation = Rule::new("self.all(key, key.matches('^age1(pq1)?[02-9ac-hj-np-z]{58,}$'))")
+        .message("spec.backupKeyRecipients: each must be a public key that starts with age1, as \
+                  age-keygen -y FILE prints it"))]
+    pub backup_key_recipients: Vec<String>,
     /// Ignored: this is the backup policy of v1beta1. Use an EtcdBackup instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "any_value")]
@@ -221,6 +231,7 @@ impl Default for EtcdClusterSpec {
             default_backup: None,
             backup_encryption: None,
             backup_keys: false,
+            backup_key_recipients: Vec::new(),
             backup,
             restore,
         }
@@ -268,6 +279,14 @@ impl EtcdClusterSpec {
     #[must_use]
     pub fn recipients(&self) -> Vec<String> {
         self.backup_encryption.iter().flat_map(|it| it.recipients.clone()).collect()
+    }
+
+    /// Whether the control plane's keys may be encrypted to this public key. An EtcdBackup has no
+    /// say in that, because the permission to write one must not give anybody the CAs.
+    #[must_use]
+    pub fn allows_keys_for(&self, recipient: &str) -> bool {
+        let of_backups = self.backup_encryption.iter().flat_map(|it| &it.recipients);
+        of_backups.chain(&self.backup_key_recipients).any(|key| key == recipient)
     }
 
     /// The encryption that applies to one of its EtcdBackups: that backup's own, or else the cluster's.

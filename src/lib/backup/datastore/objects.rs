@@ -13,6 +13,7 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_etcd::client::EtcdClient;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_types::names::DEFAULT_BACKUP_SECRET;
 use serde_json::Value;
 
 use super::keys::{BACKUPS, CLUSTERS, Keys, MEMBERS, Selector, name_in};
@@ -22,7 +23,7 @@ use super::workload;
 /// The timeout of each read. etcd may be slow, because its disk has just taken a backup.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The Secrets that the controller may read in every installation.
-const DEFAULT_SECRETS: [&str; 2] = [DEFAULT_CA_SECRET, "etcd-backup"];
+const DEFAULT_SECRETS: [&str; 2] = [DEFAULT_CA_SECRET, DEFAULT_BACKUP_SECRET];
 /// The fields of an EtcdCluster or an EtcdBackup that name a Secret.
 const SECRET_FIELDS: [&str; 9] = [
     "/spec/TLS/ca/secretName",

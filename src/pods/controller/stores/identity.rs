@@ -4,6 +4,7 @@ use etcd_operator_api::cluster::BackupEncryption;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember};
 use etcd_operator_backup::{Error, Identities};
 use etcd_operator_client::stores::{StoreError, read_secret, text};
+use etcd_operator_types::names::DEFAULT_BACKUP_SECRET;
 use kube::ResourceExt as _;
 
 use crate::context::Context;
@@ -30,7 +31,7 @@ impl IdentitySecret {
 
     /// The Secret of `kubectl etcd offsite`, which keeps its key even if no object names it any more.
     pub(crate) fn of_default_name() -> Self {
-        Self { name: "etcd-backup".into(), field: "the default Secret of backups".into() }
+        Self { name: DEFAULT_BACKUP_SECRET.into(), field: "the default Secret of backups".into() }
     }
 
     pub(crate) async fn read(&self, context: &Context) -> Result<Identities, StoreError> {
