@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
+use std::process::Command;
 
 use etcd_operator_backup::Identities;
 use etcd_operator_bed::stores::{ID, SECRET};
@@ -33,6 +34,7 @@ fn a_second_run_keeps_every_key_and_waits_for_a_drill_of_its_own_keys() {
     assert!(site.entry("credentials").contains(SECRET) && site.entry("ca.crt") == site.store.ca);
     let spec = site.get("etcd", "kube-etcd")["spec"].take();
     assert!(spec["backupKeys"] == true && spec["backupEncryption"].is_null(), "{spec}");
+    assert_eq!(spec["backupKeyRecipients"], json!([own]));
     assert!(!site.stored("access-test").exists());
 
     // The same file, as an editor on Windows saves it.
@@ -49,6 +51,19 @@ fn a_second_run_keeps_every_key_and_waits_for_a_drill_of_its_own_keys() {
 
     only_a_passed_drill_ends_the_wait(&site, &own);
     a_new_recipient_needs_new_evidence(&site, &own, &drill);
+    a_recipient_that_only_the_backup_names_is_not_allowed_the_keys(&site);
+}
+
+fn a_recipient_that_only_the_backup_names_is_not_allowed_the_keys(site: &Site) {
+    let allowed = || site.get("etcd", "kube-etcd")["spec"]["backupKeyRecipients"].take();
+    let before = allowed();
+    assert_eq!(before.as_array().unwrap().len(), 2);
+    let add =
+        json!([{"op": "add", "path": "/spec/encryption/recipients/-", "value": new_recipient()}]);
+    let how = ["-n", "kube-system", "--type=json", "-p", &add.to_string()];
+    site.api.ok(&[&["patch", "etcdbackup/offsite"], &how[..]].concat(), None);
+    expect(&mut site.command(&[]), 0, "all machines: yes");
+    assert_eq!(allowed(), before);
 }
 
 fn only_a_passed_drill_ends_the_wait(site: &Site, own: &str) {
@@ -153,12 +168,47 @@ fn a_backup_that_was_set_up_by_hand_keeps_its_recipients_and_settings() {
 
 #[test]
 #[ignore = "needs etcd, Kubernetes and an object store; long"]
-fn an_operator_that_would_ignore_the_encryption_gets_no_backup() {
+fn an_operator_that_would_ignore_a_part_of_a_request_does_not_get_it() {
     let site = Site::up();
     start_agent(&site);
     set_status(&site, "etcdmember/kube-etcd-cp1", json!({"agentVersion": "0.7.0"}));
     let mut command = site.command(&[URL, "--recipient", &new_recipient()]);
-    site.assert_refuses(&mut command, "an agent has release 0.7.0");
+    site.assert_refuses(command.arg("--dry-run"), "the agent on cp1 has release 0.7.0");
+
+    start_pod(&site, "controller", "cp2", "newer");
+    set_status(&site, "etcdmember/kube-etcd-cp1", json!({"agentVersion": "0.8.0"}));
+    site.assert_refuses(&mut command, "its pods run agent and newer");
+
+    // cp1 was switched off before the upgrade.
+    set_status(&site, "etcdmember/kube-etcd-cp1", json!({"agentVersion": "0.7.0"}));
+    set_status(&site, "pod/agent", json!({"conditions": [{"type": "Ready", "status": "False"}]}));
+    expect(&mut command, 0, "Would write EtcdBackup offsite");
+
+    a_history_is_not_restored_through_a_crd_that_drops_it(&site);
+}
+
+fn a_history_is_not_restored_through_a_crd_that_drops_it(site: &Site) {
+    site.set_up(&[URL, "--recipient", &new_recipient()]);
+    let ready = json!({
+        "type": "Ready", "status": "True", "reason": "AsExpected", "message": "",
+        "lastTransitionTime": PAST, "observedGeneration": 1,
+    });
+    set_status(site, "etcd/kube-etcd", json!({"phase": "Running", "conditions": [ready]}));
+    let spec = "/spec/versions/0/schema/openAPIV3Schema/properties/spec";
+    let remove = |part: &str| json!({"op": "remove", "path": format!("{spec}/{part}")});
+    let patch =
+        json!([remove("properties/history"), remove("x-kubernetes-validations")]).to_string();
+    let crd = "crd/etcdrestores.etcd.database.coreos.com";
+    site.api.ok(&["patch", crd, "--type=json", "-p", &patch], None);
+    let restore = || {
+        let mut command = Command::new(crate::operator_path());
+        command.args(["ctl", "restore", "offsite", "--history=ab-1.0", "--dry-run"]);
+        command.env("KUBECONFIG", site.api.folder.path().join("admin.kubeconfig"));
+        String::from_utf8(command.output().unwrap().stderr).unwrap()
+    };
+    crate::wait::wait_for_text("a refusal", restore, |text| {
+        text.contains("CRD lacks spec.history")
+    });
 }
 
 fn set_status(site: &Site, object: &str, status: Value) {
@@ -174,16 +224,19 @@ fn start_agent(site: &Site) {
     member["metadata"]["labels"] = json!({CLUSTER_LABEL: "kube-etcd"});
     site.api.create(&member);
     site.api.ok(&["create", "serviceaccount", "default", "-n", "kube-system"], None);
-    let labels =
-        json!({"app.kubernetes.io/name": "etcd-operator", "app.kubernetes.io/component": "agent"});
+    start_pod(site, "agent", "cp1", "agent");
+}
+
+fn start_pod(site: &Site, component: &str, node: &str, image: &str) {
+    let labels = json!({"app.kubernetes.io/name": "etcd-operator", "app.kubernetes.io/component": component});
     site.api.create(&json!({
         "apiVersion": "v1",
         "kind": "Pod",
-        "metadata": {"name": "agent", "namespace": "kube-system", "labels": labels},
-        "spec": {"nodeName": "cp1", "containers": [{"name": "agent", "image": "agent"}]},
+        "metadata": {"name": component, "namespace": "kube-system", "labels": labels},
+        "spec": {"nodeName": node, "containers": [{"name": component, "image": image}]},
     }));
     let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
-    set_status(site, "pod/agent", ready);
+    set_status(site, &format!("pod/{component}"), ready);
 }
 
 fn snapshot_path(run: &str) -> String {
