@@ -39,7 +39,7 @@ use std::path::Path;
 use etcd_operator_types::MinorVersion;
 
 use self::format::{KEY_BUCKET, REVISION_LEN, bytes_at};
-pub use self::key_value::{Field, KeyValue, bytes_of, field};
+pub use self::key_value::{Field, KeyValue, bytes_of, field, number_field};
 use self::meta::Meta;
 pub(crate) use self::scan::Record;
 pub use self::schema::is_valid_entry;

@@ -33,6 +33,7 @@ fn the_new_control_plane_admits_no_more_than_the_old_one_and_each_lost_edit_is_n
         sed -i "s/^    - kube-apiserver$/&\n    - --anonymous-auth=false\n    - --bind-address=$OLD/" kube-apiserver.yaml &&
         sed -i '/--allow-privileged/d' kube-apiserver.yaml &&
         sed -i 's/^spec:$/&\n  hostAliases: [{ip: 192.0.2.7, hostnames: [login.example]}]/' kube-apiserver.yaml &&
+        sed -i 's/^    name: kube-apiserver$/&\n    securityContext: {runAsUser: 7, runAsGroup: 7, runAsNonRoot: true, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, appArmorProfile: {type: RuntimeDefault}}/' kube-apiserver.yaml &&
         sed -i 's,^    - etcd$,&\n    - --client-crl-file=/etc/revoked.crl,' etcd.yaml &&
         sed -i 's,metrics-urls=http://127.0.0.1,metrics-urls=http://0.0.0.0,' etcd.yaml && cd -"#);
     machines.ok("kubectl delete -n kube-system --force pod/etcd-cp1 pod/kube-apiserver-cp1");
@@ -40,7 +41,13 @@ fn the_new_control_plane_admits_no_more_than_the_old_one_and_each_lost_edit_is_n
     machines.save_keys();
     machines.ok("power_off");
 
-    machines.refuses("rebuild_node --yes", &["--client-crl-file", "--accept-lost-restrictions"]);
+    let confined = "the old kube-apiserver ran with allowPrivilegeEscalation: false, appArmorProfile \
+        RuntimeDefault, capabilities.drop ALL, readOnlyRootFilesystem, runAsGroup, runAsNonRoot, \
+        runAsUser, and the new one would not";
+    machines.refuses(
+        "rebuild_node --yes",
+        &["--client-crl-file", confined, "--accept-lost-restrictions"],
+    );
     let lost = "the old kube-apiserver had hostAliases for login.example, which";
     let rebuild = "rebuild_node --yes --accept-lost-restrictions";
     let plan = machines.expect(rebuild, 4, &[lost, "TCP probes", WAITS_FOR_API]);

@@ -96,7 +96,8 @@ pub struct RebuildArgs {
     /// Another name for the operator's image, of the same release [default: as in the backup]
     #[arg(long, value_parser = etcd_operator_install::parse_image, help_heading = ADOPTED)]
     pub(super) image: Option<String>,
-    /// Continue although the new etcd would accept certificates that the old one refused
+    /// Continue although the new control plane would lack a restriction of the old one, such as a
+    /// securityContext or etcd's list of revoked certificates
     #[arg(long, help_heading = ADOPTED)]
     pub(super) accept_lost_restrictions: bool,
     /// The peer URL of the new boot etcd [default: port 12380 at the address of the default route]

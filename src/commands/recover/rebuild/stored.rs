@@ -5,12 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use etcd_operator_etcd::db::field;
+use etcd_operator_etcd::db::{field, number_field};
 use serde_json::Value;
 
 /// A field's number in protobuf, and its name in JSON. An inlined message has no name.
 #[derive(Clone, Copy)]
-pub(super) struct Field(u32, &'static str);
+pub(super) struct Field(pub(super) u32, pub(super) &'static str);
 
 const METADATA: Field = Field(1, "metadata");
 const SPEC: Field = Field(2, "spec");
@@ -44,6 +44,9 @@ pub(super) const POD_NAME_SERVERS: &[Field] =
     &[SPEC, Field(26, "dnsConfig"), Field(1, "nameservers")];
 pub(super) const POD_LIMITS: &[Field] =
     &[SPEC, CONTAINER, Field(8, "resources"), Field(1, "limits")];
+pub(super) const POD_RUNTIME_CLASS: &[Field] = &[SPEC, Field(29, "runtimeClassName")];
+pub(super) const POD_SECURITY: &[Field] = &[SPEC, Field(14, "securityContext")];
+pub(super) const CONTAINER_SECURITY: &[Field] = &[SPEC, CONTAINER, Field(15, "securityContext")];
 pub(super) const POD_PROBES: [&[Field]; 3] = [
     &[SPEC, CONTAINER, Field(10, "livenessProbe")],
     &[SPEC, CONTAINER, Field(11, "readinessProbe")],
@@ -56,6 +59,7 @@ pub(super) const PROBE_GRPC: &[Field] = &[Field(1, ""), Field(4, "grpc")];
 pub(super) const VOLUME_NAME: &[Field] = &[Field(1, "name")];
 pub(super) const HOST_PATH: &[Field] = &[Field(2, ""), Field(1, "hostPath"), Field(1, "path")];
 pub(super) const MOUNT_PATH: &[Field] = &[Field(3, "mountPath")];
+pub(super) const READ_ONLY: Field = Field(2, "readOnly");
 pub(super) const SUB_PATH: &[Field] = &[Field(4, "subPath")];
 
 /// A decrypted object, or a part of one.
@@ -92,6 +96,17 @@ impl Stored {
     /// The first text at this path, or an empty one.
     pub(super) fn text(&self, path: &[Field]) -> String {
         self.texts(path).into_iter().next().unwrap_or_default()
+    }
+
+    /// The value of an integer, or of a boolean as 0 or 1.
+    pub(super) fn number(&self, Field(number, name): Field) -> Option<u64> {
+        match self {
+            Self::Protobuf(message) => number_field(message, number),
+            Self::Json(json) => {
+                let value = json.get(name)?;
+                value.as_u64().or(value.as_bool().map(u64::from))
+            }
+        }
     }
 
     /// Looks a key up in the map at this path.

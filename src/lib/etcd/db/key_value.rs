@@ -101,6 +101,18 @@ pub fn field(mut message: &[u8], wanted: u32) -> Vec<&[u8]> {
     all
 }
 
+/// The first value of a field of a protobuf message that is an integer or a boolean.
+#[must_use]
+pub fn number_field(mut message: &[u8], wanted: u32) -> Option<u64> {
+    loop {
+        let (tag, kind) = decode_key(&mut message).ok()?;
+        if tag == wanted && kind == WireType::Varint {
+            return decode_varint(&mut message).ok();
+        }
+        skip_field(kind, tag, &mut message, DecodeContext::default()).ok()?;
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

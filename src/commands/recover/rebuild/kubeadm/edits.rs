@@ -17,6 +17,7 @@ use etcd_operator_node::kubeadm::Arguments;
 use serde_json::{Value, json};
 
 use super::config::{Config, items, set};
+use super::confinement;
 use super::differences::{loses_probes, lost_edits};
 use super::program::Kubeadm;
 use crate::rebuild::error::{Result, at, failed, refuse};
@@ -51,8 +52,8 @@ pub(super) struct Carried {
     pub(super) losses: Vec<String>,
     pub(super) etcd_image: String,
     pub(super) needs_tcp_probes: bool,
-    /// Those of [`ETCD_RESTRICTIONS`] that the old etcd had, and the new one lacks.
-    lost_restrictions: Vec<&'static str>,
+    /// One sentence for each component that would be less restricted than it was.
+    lost_restrictions: Vec<String>,
 }
 
 impl Carried {
@@ -61,9 +62,8 @@ impl Carried {
             return Ok(());
         }
         refuse(format!(
-            "the old etcd refused some certificates with --{}, and the new one would accept them; \
-             {PATCH}. To go without, add --accept-lost-restrictions",
-            self.lost_restrictions.join(" and --")
+            "{}; {PATCH}. To go without, add --accept-lost-restrictions",
+            self.lost_restrictions.join("; ")
         ))
     }
 }
@@ -116,7 +116,14 @@ pub(super) async fn carry_over(
 
     let rendered_etcd = command(&Stored::Json(rendered_pod(&dir, "etcd")?));
     let is_lost = |flag: &&str| has_flag(&etcd_command, flag) && !has_flag(&rendered_etcd, flag);
-    let lost_restrictions = Vec::from_iter(ETCD_RESTRICTIONS.into_iter().filter(is_lost));
+    let lost_flags = Vec::from_iter(ETCD_RESTRICTIONS.into_iter().filter(is_lost));
+    let mut lost_restrictions = Vec::new();
+    if !lost_flags.is_empty() {
+        lost_restrictions.push(format!(
+            "the old etcd refused some certificates with --{}, and the new one would accept them",
+            lost_flags.join(" and --")
+        ));
+    }
 
     let anonymous = keys.api_server.flag("anonymous-auth");
     let mut needs_tcp_probes = anonymous.is_some_and(|value| FALSE.contains(&value));
@@ -132,6 +139,11 @@ pub(super) async fn carry_over(
             } else {
                 lost.push("probes other than HTTP".to_owned());
             }
+        }
+        let confinement = confinement::lost(old, &rendered).join(", ");
+        if !is_stand_in && !confinement.is_empty() {
+            lost_restrictions
+                .push(format!("the old {name} ran with {confinement}, and the new one would not"));
         }
         if !is_stand_in && !lost.is_empty() {
             losses.push(format!(

@@ -11,6 +11,7 @@ mod addresses;
 mod api;
 mod certificates;
 mod config;
+mod confinement;
 mod control_plane;
 mod differences;
 mod edits;
