@@ -18,7 +18,8 @@ use reqwest::Url;
 use serde::{Deserialize, Serialize};
 
 use crate::encryption::{Identities, seal};
-use crate::error::{Error, store};
+use crate::error::{Error, FailureReason, store};
+use crate::location::names_snapshot;
 use crate::manifest::{Manifest, Name};
 use crate::store::Store;
 use client::GOOGLE_ENDPOINT;
@@ -129,6 +130,30 @@ impl Bucket {
             Store::objects(objects, dir.iter().cloned().collect()).manifest(&name).await?;
         self.store()?.check_confidential(&manifest.recipients)?;
         Ok((manifest, url))
+    }
+
+    /// Like [`Self::signed`], for the snapshot of another tool, which has no manifest. Returns `None`
+    /// if the path is a prefix, or has the name of a backup.
+    ///
+    /// # Errors
+    /// When the store does not respond, or is reached without TLS.
+    pub async fn signed_snapshot(&self, valid: Duration) -> Result<Option<String>, Error> {
+        if !names_snapshot(self).await? {
+            return Ok(None);
+        }
+        self.store()?.check_confidential(&[])?;
+        self.signed_url(valid).await.map(Some)
+    }
+
+    /// Whether the store says that a backup's data, or its manifest, is not under this prefix. A store
+    /// that fails or denies the request has not said so.
+    pub async fn lacks_backup(&self, data: &str) -> bool {
+        let Some((store, name)) = self.store().ok().zip(Name::parse(data)) else { return false };
+        let lacks = async |file: String| {
+            let found = store.modified(&file).await;
+            found.is_err_and(|error| error.reason() == FailureReason::StoreMissing)
+        };
+        lacks(name.data()).await || lacks(name.manifest()).await
     }
 
     /// A URL from which anyone can download the object at this path for the duration `valid`.

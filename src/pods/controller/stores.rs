@@ -30,14 +30,36 @@ pub(crate) async fn sign(context: &Context, backup: &Bucket) -> Result<RemoteBac
     let bucket = configure(context, backup).await?;
     let (manifest, url) = bucket.signed(SIGNED_FOR).await?;
     Ok(RemoteBackup {
-        url,
-        ca: bucket.ca.map(|ca| String::from_utf8_lossy(&ca).into_owned()).unwrap_or_default(),
-        address: bucket.address.map(|address| address.to_string()).unwrap_or_default(),
         db_bytes: i64::try_from(manifest.db_bytes).unwrap_or(i64::MAX),
         db_sha256: manifest.db_sha256,
         recipients: manifest.recipients,
-        chain: None,
+        ..without_manifest(bucket, url)
     })
+}
+
+fn without_manifest(bucket: backup::Bucket, url: String) -> RemoteBackup {
+    RemoteBackup {
+        url,
+        ca: bucket.ca.map(|ca| String::from_utf8_lossy(&ca).into_owned()).unwrap_or_default(),
+        address: bucket.address.map(|address| address.to_string()).unwrap_or_default(),
+        db_bytes: 0,
+        db_sha256: String::new(),
+        recipients: Vec::new(),
+        chain: None,
+    }
+}
+
+/// Signs the snapshot of another tool, if the path names one. Such a file has only one moment.
+async fn sign_snapshot(
+    context: &Context,
+    path: &Bucket,
+    restore: &EtcdRestore,
+) -> Result<Option<RemoteBackup>, StoreError> {
+    if restore.spec.to.is_some() || restore.spec.history.is_some() {
+        return Ok(None);
+    }
+    let bucket = configure(context, path).await?;
+    Ok(bucket.signed_snapshot(SIGNED_FOR).await?.map(|url| without_manifest(bucket, url)))
 }
 
 /// Signs what [`find_backup`] has found at `url`. Without a bucket the backup is on the node itself.
@@ -48,6 +70,9 @@ pub(crate) async fn sign_restore(
     url: &str,
 ) -> Result<Option<RemoteBackup>, StoreError> {
     let Some(bucket) = restore.spec.bucket().map(|bucket| bucket.at(url)) else { return Ok(None) };
+    if let Some(snapshot) = sign_snapshot(context, &bucket, restore).await? {
+        return Ok(Some(snapshot));
+    }
     if backup::is_data(url) {
         return sign(context, &bucket).await.map(Some);
     }
@@ -64,6 +89,9 @@ pub(crate) async fn find_backup(
     cluster: &EtcdCluster,
 ) -> Result<String, StoreError> {
     let (mut url, uid) = (bucket.url(), cluster.uid().unwrap_or_default());
+    if sign_snapshot(context, &bucket, restore).await?.is_some() {
+        return Ok(url);
+    }
     if !backup::is_data(&url) {
         let catalog = chains::catalog(&open(context, &bucket).await?, restore, cluster).await?;
         let to = restore.spec.to.as_deref();

@@ -233,4 +233,21 @@ fn a_backup_in_a_bucket_is_restored_through_a_node() {
         !kubectl(&fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"])
             .contains("after-the-backup")
     );
+    restore_snapshot_of_etcdctl(&fixture, &server, restore);
+}
+
+/// The file has no manifest, and lies at the path that the EtcdRestore names, as in v1beta2.
+fn restore_snapshot_of_etcdctl(fixture: &Fixture, server: &Server, restore: impl Fn(&str, &str)) {
+    kubectl(fixture, &["create", "configmap", "in-the-snapshot", "-n", NAMESPACE]);
+    let file = server.path("data/bucket/etcdctl.db");
+    let save = ["snapshot", "save", file.to_str().unwrap()];
+    fixture.bed.etcdctl(&fixture.endpoints()[0], &save).unwrap();
+    kubectl(fixture, &["create", "configmap", "after-the-snapshot", "-n", NAMESPACE]);
+    restore("plain", "bucket/etcdctl.db");
+    fixture.until("the snapshot is restored", LIMIT, || {
+        status(fixture)["restored"].to_string().contains("restore-plain-")
+    });
+    fixture.wait_for("Ready", LIMIT);
+    let names = kubectl(fixture, &["get", "configmaps", "-n", NAMESPACE, "-o", "name"]);
+    assert!(names.contains("in-the-snapshot") && !names.contains("after-the-snapshot"), "{names}");
 }

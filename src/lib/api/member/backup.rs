@@ -153,9 +153,9 @@ pub struct RemoteBackup {
     /// IP address to connect to instead of resolving the URL's host. Set if that host is a Service.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
-    /// Size of the uncompressed snapshot in bytes.
+    /// Size of the uncompressed snapshot in bytes, or 0 for the snapshot of another tool.
     pub db_bytes: i64,
-    /// SHA-256 (hexadecimal) of the database.
+    /// SHA-256 (hexadecimal) of the database, or empty for the snapshot of another tool.
     pub db_sha256: String,
     /// Public keys to which the backup is encrypted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]

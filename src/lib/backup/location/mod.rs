@@ -303,6 +303,12 @@ async fn in_bucket(bucket: Bucket) -> Result<Kind, Error> {
     }
 }
 
+/// Whether a path in a bucket is an object that does not have the name of a backup.
+pub(crate) async fn names_snapshot(bucket: &Bucket) -> Result<bool, Error> {
+    let kind = in_bucket(bucket.clone()).await?;
+    Ok(matches!(kind, Kind::Object(_, file) if Name::parse(&file).is_none()))
+}
+
 fn store_of(bucket: &Bucket) -> Result<Store, Error> {
     Ok(bucket.store()?.listing_all_or_failing())
 }

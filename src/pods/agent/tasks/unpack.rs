@@ -126,8 +126,7 @@ impl PackedBackup {
                     .db_bytes);
             }
             Source::Signed(remote) => {
-                with_retries(|| download(remote, keys, to, reserve)).await?;
-                return Ok(self.db_bytes);
+                return with_retries(|| download(remote, keys, to, reserve)).await;
             }
             Source::Moment(store, moment) => {
                 let store = &store.clone().with_keys(keys.clone());
@@ -238,21 +237,21 @@ async fn stage(
     Ok(Staged::download(changes, fetch(remote, &chain.snapshot), keys, to, reserve).await?)
 }
 
+/// Returns the size of the snapshot.
 async fn download(
     remote: &RemoteBackup,
     keys: &Identities,
     to: &Path,
     reserve: &DiskReserve,
-) -> Result<(), TaskError> {
+) -> Result<u64, TaskError> {
     let stored = fetch(remote, &remote.url).await?;
-    let expected = Expected {
+    let expected = (!remote.db_sha256.is_empty()).then(|| Expected {
         db_bytes: u64::try_from(remote.db_bytes).unwrap_or(0),
         db_sha256: remote.db_sha256.clone(),
         recipients: remote.recipients.clone(),
-    };
-    backup::write_plain(stored, "the backup in the bucket", Some(expected), keys, to, reserve)
-        .await?;
-    Ok(())
+    });
+    let name = "the backup in the bucket";
+    Ok(backup::write_plain(stored, name, expected, keys, to, reserve).await?.db_bytes)
 }
 
 #[cfg(test)]
