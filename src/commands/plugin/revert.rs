@@ -289,3 +289,28 @@ fn compare(target: &Target, old: &Object, written: Value) -> Verdict {
     say!("Reverted {target}, but the API server has changed {}.", diff::paths(&fields));
     Verdict::Unhealthy
 }
+
+#[cfg(test)]
+mod tests {
+    use etcd_operator_undo::{Key, Resource};
+
+    use super::*;
+
+    #[test]
+    fn a_revert_that_admission_has_changed_needs_attention() {
+        let resource = Resource {
+            group: String::new(),
+            plural: "configmaps".into(),
+            kind: "ConfigMap".into(),
+            versions: vec!["v1".into()],
+            short_names: Vec::new(),
+            categories: Vec::new(),
+            is_namespaced: true,
+        };
+        let target = Target { resource: resource.clone(), key: Key::default() };
+        let with = |version: &str, data: &str| json!({"metadata": {"name": "web", "resourceVersion": version}, "data": {"a": data}});
+        let old = Object { resource, value: with("1", "old"), is_named: true, revision: 1 };
+        assert_eq!(compare(&target, &old, with("2", "old")).exit_code(), 0);
+        assert_eq!(compare(&target, &old, with("2", "mutated")).exit_code(), 3);
+    }
+}

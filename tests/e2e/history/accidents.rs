@@ -290,6 +290,7 @@ fn a_claim_in_use_an_overwritten_object_and_the_controller_itself_come_back() {
 
     let deployments = run(&fixture, "get deployments -A -o name");
     run(&fixture, "delete deployments --all -A --cascade=foreground");
+    a_span_that_was_not_searched_is_exit_code_3(&fixture);
     let outdated = json!([{"op": "replace", "path": "/status/recordings/0/time", "value": "2020-01-01T00:00:00Z"}]);
     run(
         &fixture,
@@ -307,6 +308,24 @@ fn a_claim_in_use_an_overwritten_object_and_the_controller_itself_come_back() {
     until_recorded(&fixture, "default", 1);
 
     a_namespace_that_its_own_api_service_holds_comes_back_without_a_pod_network(&fixture);
+}
+
+/// No controller runs, so the status keeps what the test writes.
+fn a_span_that_was_not_searched_is_exit_code_3(fixture: &Fixture) {
+    let backup = format!("etcdbackup default -n {NAMESPACE}");
+    let patch = |change: Value| {
+        run(fixture, &format!("patch {backup} --subresource=status --type=json -p [{change}]"));
+    };
+    let time = run(fixture, &format!("get {backup} -o jsonpath={{.status.recordings[0].time}}"));
+    let time = time.trim();
+    let window = json!({"from": time, "until": time, "firstRevision": 1, "lastRevision": 2});
+    let copy = json!({
+        "name": "default", "node": "gone", "path": "/gone", "time": time, "reason": "RecorderMoved",
+        "windows": [window],
+    });
+    patch(json!({"op": "add", "path": "/status/recordings/1", "value": copy}));
+    plugin(fixture, "history configmap/web", 3, &["Not searched"]);
+    patch(json!({"op": "remove", "path": "/status/recordings/1"}));
 }
 
 fn a_namespace_that_its_own_api_service_holds_comes_back_without_a_pod_network(fixture: &Fixture) {

@@ -1,17 +1,19 @@
 //! Backups to the node's disk.
 
+use etcd_operator_agent::AgentArgs;
 use etcd_operator_api::backup::Recording;
 use etcd_operator_api::member::{
     BackupFile, BackupReport, BackupTaken, EtcdMember, EtcdMemberSpec, Role,
 };
-use etcd_operator_backup::Store;
 use etcd_operator_backup::history::Catalog;
+use etcd_operator_backup::{DiskReserve, Store};
 use etcd_operator_bed::small_disk::SmallDisk;
 use etcd_operator_test_etcd::Member;
+use rustix::fs::FallocateFlags;
 use rustix::process::Signal;
 use serde_json::json;
 
-use super::harness::Bed;
+use super::harness::{Agent, Bed};
 use super::{MEMBER, seat, spec};
 use crate::backup::common::incompressible;
 use crate::wait::PATIENCE;
@@ -162,6 +164,41 @@ async fn a_lower_retention_frees_space_for_the_next_backup() {
         outcomes.push(reported.taken.and_then(|taken| taken.kept).ok_or(reported.reason));
     }
     assert_eq!(outcomes, [Ok(1), Ok(2), Err("NoRoom".to_owned()), Ok(1)]);
+}
+
+/// The kubelet's image collection keeps a busy node's disk between 80 and 85% full.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs etcd, Kubernetes and root; soak; heavy"]
+async fn a_drill_uses_the_disk_up_to_the_eviction_threshold() {
+    let bed = Bed::up().await;
+    let boot = bed.boot();
+    let dir = bed.path("operator/etcd-system/kube-etcd");
+    std::fs::create_dir_all(&dir).unwrap();
+    // This is about the smallest disk of which a fifth exceeds the least reserve of 1 GiB.
+    let _disk = SmallDisk::mount(dir.clone(), 5500).unwrap();
+    let filler = std::fs::File::create(dir.join("filler")).unwrap();
+    let fill = |mebibytes: u64| {
+        rustix::fs::fallocate(&filler, FallocateFlags::empty(), 0, mebibytes << 20).unwrap();
+    };
+    fill(4430);
+    let _agent =
+        Agent::start(AgentArgs { backup_reserve: DiskReserve::PERCENT, ..bed.agent_args() });
+    create_member_at(&bed, &boot).await;
+    let path = dir.join("backups/plain.db");
+    std::fs::create_dir_all(dir.join("backups")).unwrap();
+    boot.etcdctl(&["snapshot", "save", path.to_str().unwrap()]);
+
+    let unpack = async |id: &str| {
+        bed.patch(MEMBER, json!({"drill": {"id": id, "path": path}})).await;
+        let report =
+            |member: &EtcdMember| member.status.as_ref()?.drill.clone().filter(|it| it.id == id);
+        let unpacked = dir.join(format!("drill/{id}.db"));
+        let has_ended = |member: &EtcdMember| unpacked.exists() || report(member).is_some();
+        report(&bed.wait(MEMBER, "the unpacking", has_ended).await).map(|report| report.message)
+    };
+    assert_eq!(unpack("at-81-percent").await, None);
+    fill(4730);
+    assert!(unpack("at-86-percent").await.unwrap().contains("must stay free"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -201,6 +201,19 @@ impl Bed {
         Agent::start(self.agent_args())
     }
 
+    /// Starts the agent of a further node, whose files are in the directory of that name.
+    pub fn agent_on(&self, node: &str) -> Agent {
+        let dir = self.path(node);
+        std::fs::create_dir_all(dir.join("manifests")).unwrap();
+        Agent::start(AgentArgs {
+            node_name: node.into(),
+            static_pod_path: dir.join("manifests"),
+            operator_root: dir.join("operator"),
+            data_root: dir.join("data"),
+            ..self.agent_args()
+        })
+    }
+
     /// Starts an agent that sees no process but this test's API server. With the machine's `/proc`,
     /// the agent would also report the API servers that other tests start and stop.
     pub fn isolated_agent(&self) -> Agent {
@@ -276,7 +289,7 @@ impl Bed {
 pub struct Agent(Option<tokio::runtime::Runtime>);
 
 impl Agent {
-    fn start(args: AgentArgs) -> Self {
+    pub fn start(args: AgentArgs) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
