@@ -23,12 +23,14 @@ pub mod retry;
 pub mod stores;
 mod transport;
 
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Client, Config};
+use tokio::sync::watch;
 
 use failover::{Failover, Server};
 
@@ -103,6 +105,18 @@ impl ApiServers {
     /// # Errors
     /// If the credentials or URLs cannot be used.
     pub async fn connect(options: &ClientOptions) -> Result<Self, ClientError> {
+        Self::connect_with_known(options, watch::Sender::default()).await
+    }
+
+    /// Like [`Self::connect`]. In a pod, `known` has the servers that an earlier process has
+    /// discovered, and gets those that this one discovers.
+    ///
+    /// # Errors
+    /// If the credentials or URLs cannot be used.
+    pub async fn connect_with_known(
+        options: &ClientOptions,
+        known: watch::Sender<Vec<SocketAddr>>,
+    ) -> Result<Self, ClientError> {
         let base = base_config(options).await?;
         let namespace = base.default_namespace.clone();
         let configs = if options.api_servers.is_empty() {
@@ -113,7 +127,7 @@ impl ApiServers {
         let service = service_config(options);
         let servers = Self::from_configs(&configs, service.as_ref(), namespace)?;
         if service.is_some() {
-            tokio::spawn(discovery::run(Arc::downgrade(&servers.failover), base));
+            tokio::spawn(discovery::run(Arc::downgrade(&servers.failover), base, known));
         }
         tokio::spawn(probe::run(
             Arc::downgrade(&servers.failover),

@@ -20,6 +20,7 @@ mod context;
 mod error;
 pub mod host;
 mod key_backup;
+mod known_servers;
 mod kubeadm;
 mod member;
 mod mode;
@@ -93,7 +94,7 @@ pub async fn run(args: AgentArgs) -> Result<(), AgentError> {
         api_servers: args.api_servers.clone(),
         kubeconfig: args.kubeconfig.clone(),
     };
-    let servers = ApiServers::connect(&options).await?;
+    let servers = ApiServers::connect_with_known(&options, known_servers::keep(&args)).await?;
     tracing::info!(
         node = %args.node_name,
         namespace = %args.namespace,
