@@ -36,6 +36,9 @@ spec:
             nodeSelectorTerms:
               - matchExpressions:
                   - {key: node-role.kubernetes.io/control-plane, operator: Exists}
+              # The workers that may run a member. Other installers give this label the value "true".
+              - matchExpressions:
+                  - {key: node-role.kubernetes.io/etcd, operator: In, values: [""]}
       tolerations:
         - operator: Exists
       containers:

@@ -63,7 +63,7 @@ controller:
   resources: {}
 agent:
   resources: {}
-  # Replaces the default, which is the control-plane nodes.
+  # Replaces the default, which is the control-plane nodes and the workers with the label node-role.kubernetes.io/etcd.
   nodeSelector: {}
   # For example spc_t.
   seLinuxType: ""

@@ -60,6 +60,28 @@ Each takes a list of the root context and the object.
 {{- end -}}
 {{- end -}}
 
+{{/* The workers without a member that have the label for one before the agent selects it. See src/commands/install/scheduling.rs. */}}
+{{- define "etcd-operator.foreignWorkers" -}}
+{{- $label := "node-role.kubernetes.io/etcd" -}}
+{{- $installed := lookup "apps/v1" "DaemonSet" .Release.Namespace "etcd-operator-agent" -}}
+{{- if not (dig "spec" "template" "spec" dict $installed | toJson | contains $label) -}}
+  {{- $withMember := list -}}
+  {{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+    {{- $labels := .metadata.labels | default dict -}}
+    {{- if and (eq (get $labels "app.kubernetes.io/name") "etcd") (hasKey $labels "etcd.database.coreos.com/cluster") -}}
+      {{- $withMember = append $withMember .spec.nodeName -}}
+    {{- end -}}
+  {{- end -}}
+  {{- range (lookup "v1" "Node" "" "").items -}}
+    {{- $labels := .metadata.labels | default dict -}}
+    {{- $isWorker := not (hasKey $labels "node-role.kubernetes.io/control-plane") -}}
+    {{- if and $isWorker (eq (dig $label "none" $labels) "") (not (has .metadata.name $withMember)) -}}
+      {{- .metadata.name -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{- define "etcd-operator.customizeAgent" -}}
 {{- $values := (first .).Values -}}
 {{- $pod := (last .).spec.template.spec -}}
@@ -80,6 +102,10 @@ Each takes a list of the root context and the object.
   {{- $dir := $values.kubeadm.certificatesDir | default "/etc/kubernetes/pki/etcd" -}}
   {{- $_ := set $pod "volumes" (append $pod.volumes (dict "name" "kubeadm-pki" "hostPath" (dict "path" $dir "type" "DirectoryOrCreate"))) -}}
   {{- $_ = set $container "volumeMounts" (append $container.volumeMounts (dict "name" "kubeadm-pki" "mountPath" $dir "readOnly" true)) -}}
+{{- end -}}
+{{- if include "etcd-operator.foreignWorkers" (first .) -}}
+  {{- $required := $pod.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution -}}
+  {{- $_ := set $required "nodeSelectorTerms" (initial $required.nodeSelectorTerms) -}}
 {{- end -}}
 {{- with $values.agent.nodeSelector -}}
   {{- $_ := set $pod "nodeSelector" . -}}

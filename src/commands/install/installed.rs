@@ -2,6 +2,7 @@
 //! of its own, so one that was made with `kubectl apply -k` or edited by hand is understood too.
 
 pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_api::growth::MEMBER_LABEL;
 use etcd_operator_command::mode::Mode;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
@@ -34,6 +35,8 @@ pub(crate) struct Installed {
     pub(crate) protection: Option<Value>,
     /// The control-plane nodes.
     pub(crate) nodes: Vec<Node>,
+    /// The workers that have the label for a member.
+    pub(crate) labeled_workers: Vec<Node>,
     /// The EtcdClusters of all namespaces.
     pub(crate) clusters: Vec<Value>,
     /// The EtcdMembers that have an etcd member assigned, in all namespaces.
@@ -77,6 +80,8 @@ impl Installed {
         let settings = config_map
             .and_then(|config_map| serde_json::from_value(config_map.get("data")?.clone()).ok());
         let nodes = list(Api::all(client.clone()), CONTROL_PLANE_LABEL).await;
+        let labeled = format!("{MEMBER_LABEL}=,!{CONTROL_PLANE_LABEL}");
+        let labeled = list(Api::all(client.clone()), &labeled).await;
         Ok(Self {
             namespace: namespace.to_owned(),
             other_namespace: existing.filter(|existing| *existing != namespace).map(str::to_owned),
@@ -88,6 +93,7 @@ impl Installed {
             standalone_role: local(RBAC, "Role", STANDALONE).await?,
             protection: global(ADMISSION, "ValidatingAdmissionPolicy", PROTECTION).await?,
             nodes: nodes.map_err(InstallError::api("cannot list Nodes"))?,
+            labeled_workers: labeled.map_err(InstallError::api("cannot list Nodes"))?,
             clusters: custom_resources(client, "EtcdCluster").await?,
             member_pods,
             members,

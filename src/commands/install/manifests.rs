@@ -81,6 +81,7 @@ pub(crate) fn render(desired: &Desired, installed: &Installed) -> Result<Vec<Val
             }
             ("DaemonSet", AGENT) => {
                 customize_workload(object, desired, installed.agent.as_ref());
+                scheduling::select_workers(object, installed);
                 customize_agent(object, desired);
             }
             _ => {}

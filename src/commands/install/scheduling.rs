@@ -1,14 +1,18 @@
 //! On which nodes the operator's pods run.
 
-use serde_json::Value;
+use etcd_operator_api::growth::MEMBER_LABEL;
+use k8s_openapi::api::core::v1::Node;
+use serde_json::{Value, json};
 
-use super::installed::CONTROL_PLANE_LABEL;
+use super::installed::{CONTROL_PLANE_LABEL, Installed};
 use super::objects::set;
 
 const POD: &str = "/spec/template/spec";
 const SELECTOR: &str = "/spec/template/spec/nodeSelector";
 const AFFINITY: &str = "/spec/template/spec/affinity";
 const NODE_AFFINITY: &str = "/spec/template/spec/affinity/nodeAffinity";
+const TERMS: &str = "/spec/template/spec/affinity/nodeAffinity/\
+    requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
 
 /// Keeps the nodes that the installed workload selects. Up to 0.3.0 the default was the empty value
 /// of the control-plane label, which becomes any value.
@@ -31,12 +35,61 @@ pub(crate) fn keep_nodes(workload: &mut Value, installed: &Value) {
     set(workload, SELECTOR, selector);
 }
 
+/// Lets an agent on the default nodes run on labeled workers too, unless a worker without a member
+/// has that label already. That one has it for another reason, and an agent's token reads all
+/// EtcdMembers.
+pub(crate) fn select_workers(agent: &mut Value, installed: &Installed) {
+    let term = |expression: Value| json!({"matchExpressions": [expression]});
+    let control_plane = term(json!({"key": CONTROL_PLANE_LABEL, "operator": "Exists"}));
+    let workers = term(json!({"key": MEMBER_LABEL, "operator": "In", "values": [""]}));
+    let (narrow, wide) = (json!([control_plane]), json!([control_plane, workers]));
+    let before = installed.agent.as_ref().and_then(|agent| agent.pointer(TERMS));
+    if agent.pointer(TERMS).is_none() || before.is_some_and(|terms| *terms != narrow) {
+        return;
+    }
+    let has_member = |node: &Node| {
+        let mut pods = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
+        pods.any(|pod| pod.node_name == node.metadata.name)
+    };
+    set(agent, TERMS, if installed.labeled_workers.iter().all(has_member) { wide } else { narrow });
+}
+
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
     use crate::manifests;
+
+    #[test]
+    fn the_agent_comes_to_no_worker_that_was_labeled_before() {
+        let agent = manifests::workloads("kube-system").unwrap().pop().unwrap();
+        let wide = agent.pointer(TERMS).unwrap().clone();
+        let narrow = json!([wide[0]]);
+        let any_value = json!({"matchExpressions": [{"key": MEMBER_LABEL, "operator": "Exists"}]});
+        let own = json!([wide[0], any_value]);
+        for (before, worker, expected) in [
+            (None, None, &wide),
+            (None, Some("w1"), &narrow),
+            (None, Some("with-member"), &wide),
+            (Some(&narrow), None, &wide),
+            (Some(&narrow), Some("w1"), &narrow),
+            (Some(&wide), Some("w1"), &wide),
+            (Some(&own), Some("w1"), &own),
+        ] {
+            let mut installed = Installed::nothing(None);
+            let pod = json!({"spec": {"containers": [], "nodeName": "with-member"}});
+            installed.member_pods.push(serde_json::from_value(pod).unwrap());
+            let node = |name| serde_json::from_value::<Node>(json!({"metadata": {"name": name}}));
+            installed.labeled_workers.extend(worker.map(|name| node(name).unwrap()));
+            let mut applied = agent.clone();
+            if let Some(terms) = before {
+                let earlier = installed.agent.insert(agent.clone());
+                set(earlier, TERMS, terms.clone());
+                keep_nodes(&mut applied, earlier);
+            }
+            select_workers(&mut applied, &installed);
+            assert_eq!(applied.pointer(TERMS), Some(expected), "{before:?} {worker:?}");
+        }
+    }
 
     #[test]
     fn an_upgrade_widens_the_former_default_and_narrows_no_selector() {

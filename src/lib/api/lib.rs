@@ -13,6 +13,7 @@ pub mod relay;
 pub mod restore;
 mod serde_helpers;
 pub mod validate;
+pub mod workers;
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kube::CustomResourceExt as _;

@@ -36,6 +36,7 @@ mod scale_down;
 mod size;
 mod space;
 mod steady;
+mod timer;
 mod two_voters;
 mod unreachable;
 
@@ -95,6 +96,7 @@ fn before_the_first_change(nodes: usize, size: u32) -> Observed {
         alarmed: Vec::new(),
         stores: crate::Stores::NotCompared,
         leader_moved_at: None,
+        leader_returned_at: None,
         ineligible_nodes: Vec::new(),
         space: crate::Space::default(),
     }
@@ -172,6 +174,7 @@ fn node(n: usize) -> Node {
     Node {
         name: NodeName(format!("cp{n}")),
         zone: String::new(),
+        is_worker: false,
         readiness: Readiness::Ready,
         cordoned: false,
         agent: AgentView::Fresh,
@@ -224,6 +227,7 @@ fn boot(health: EtcdHealth) -> ListedMember {
     ListedMember {
         id: BOOT,
         is_slow: false,
+        has_api_server: false,
         name: "boot".into(),
         peer_urls: vec!["https://10.0.0.1:12380".into()],
         is_learner: false,
@@ -264,6 +268,7 @@ fn list(o: &mut Observed, n: usize, how: As) {
     let member = ListedMember {
         id: id(n),
         is_slow: false,
+        has_api_server: false,
         name: format!("cp{n}-1"),
         peer_urls: vec![url(n)],
         is_learner: how.learner,
@@ -288,6 +293,7 @@ fn foreign_member(o: &mut Observed) {
     members(o).push(ListedMember {
         id: MemberId(0x66),
         is_slow: false,
+        has_api_server: false,
         name: "stranger".into(),
         peer_urls: vec!["https://10.9.9.9:2380".into()],
         is_learner: false,

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use etcd_operator_api::cluster::{CONTROL_PLANE_LABEL, SelfHosted};
 use etcd_operator_api::condition::{self, ConditionType};
+use etcd_operator_api::growth::MEMBER_LABEL;
 use etcd_operator_api::member::Role;
-use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember, quantity};
+use etcd_operator_api::{EtcdCluster, EtcdClusterStatus, EtcdMember, quantity, workers};
 use etcd_operator_client::clock::{self, Instant};
 use etcd_operator_client::retry::WatchBackoff;
 use etcd_operator_client::{list, watch_config};
@@ -72,7 +73,7 @@ impl Nodes {
         Self { api: Api::all(client), watches: Mutex::default() }
     }
 
-    /// The control-plane Nodes, those that match the cluster's selector, and those of its
+    /// The control-plane Nodes, those that the cluster may select, and those of its
     /// EtcdMembers; sorted by name.
     pub(crate) async fn of(
         &self,
@@ -179,7 +180,8 @@ fn is_at_rest(cluster: &EtcdCluster) -> bool {
 fn selectors(cluster: &EtcdCluster) -> Vec<String> {
     let is_covered = cluster.spec.node_selector().contains_key(CONTROL_PLANE_LABEL);
     let own = (!is_covered).then(|| selector(cluster));
-    std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain(own).collect()
+    let labeled = workers::applies_to(cluster).then(|| format!("{MEMBER_LABEL}="));
+    std::iter::once(CONTROL_PLANE_LABEL.to_owned()).chain(own).chain(labeled).collect()
 }
 
 /// The cluster's node selector, as `key,key=value,…`.

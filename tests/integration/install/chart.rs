@@ -341,3 +341,31 @@ fn a_node_selector_for_the_agent_replaces_the_control_plane_nodes() {
     let pod = &chart["DaemonSet etcd-operator-agent"]["spec"]["template"]["spec"];
     assert_eq!((&pod["nodeSelector"], &pod["affinity"]), (&json!({"etcd": "here"}), &Value::Null));
 }
+
+#[test]
+#[ignore = "needs etcd, Kubernetes and helm; soak"]
+fn the_agent_selects_labeled_workers_unless_one_had_the_label_before() {
+    const LABEL: &str = "node-role.kubernetes.io/etcd";
+    let helm = format!(
+        "kubectl -n kube-system get secret etcd-ca ||
+            kubectl -n kube-system create secret tls etcd-ca --cert=ca.crt --key=ca.key
+        cp -rL '{ROOT}'/deploy/chart .
+        helm upgrade --install op chart -n kube-system --set image.repository=operator"
+    );
+    for by_helm in [true, false] {
+        let cluster = Cluster::up();
+        let selects_workers = || {
+            if by_helm { cluster.run(&helm) } else { cluster.first_install("") }.ok();
+            let agent = cluster.get("kube-system", "daemonset/etcd-operator-agent");
+            agent["spec"]["template"]["spec"]["affinity"].to_string().contains(LABEL)
+        };
+        let metadata = json!({"name": "w1", "labels": {LABEL: ""}});
+        cluster.create(&json!({"apiVersion": "v1", "kind": "Node", "metadata": metadata}));
+        assert!(!selects_workers(), "a first installation");
+        assert!(!selects_workers(), "an upgrade");
+        cluster.run(&format!("kubectl label node w1 {LABEL}-")).ok();
+        assert!(selects_workers());
+        cluster.run(&format!("kubectl label node w1 {LABEL}=")).ok();
+        assert!(selects_workers());
+    }
+}

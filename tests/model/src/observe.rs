@@ -144,6 +144,7 @@ pub fn observe(
         alarmed: if is_seen { world.raft.alarms.iter().copied().collect() } else { Vec::new() },
         stores: if is_seen { stores::known(world, controller) } else { Stores::NotCompared },
         leader_moved_at: None,
+        leader_returned_at: None,
         ineligible_nodes: Vec::new(),
         space: etcd_operator_plan::Space::default(),
     };
@@ -160,6 +161,7 @@ fn node(node: &crate::nodes::Node, evicted_at: Option<crate::Ms>, evictions: u32
     Node {
         name: NodeName(node.name.clone()),
         zone: String::new(),
+        is_worker: false,
         // The node's Lease expires without power.
         readiness: if node.on_since.is_some() { node.readiness } else { Readiness::NotReady },
         cordoned: node.cordoned,
@@ -255,6 +257,7 @@ fn etcd(world: &World, controller: &mut Controller, visibility: &Visibility) -> 
         ListedMember {
             id: listed.id,
             is_slow: false,
+            has_api_server: false,
             name: listed.name.clone(),
             peer_urls: vec![listed.peer_url.clone()],
             is_learner: listed.learner,

@@ -8,6 +8,7 @@ use clap::Args;
 use etcd_operator_api::cluster::{
     BackupEncryption, CONTROL_PLANE_LABEL, EtcdClusterSpec, MemberRole, MemberState,
 };
+use etcd_operator_api::workers;
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_backup::history::Moment;
 use etcd_operator_backup::{Bucket, Identities};
@@ -293,7 +294,7 @@ async fn advice_on_nodes(
         match Api::<Node>::all(session.client()).get_opt(name).await.ok()? {
             None => return Some(format!("Node {name} is gone: restart its kubelet, {next}")),
             // A worker that the cluster selects is not meant to have that label.
-            Some(node) if spec.selects(node.labels()) => {}
+            Some(node) if spec.selects(node.labels()) || workers::is_labeled(node.labels()) => {}
             Some(node) if !node.labels().contains_key(CONTROL_PLANE_LABEL) => {
                 return Some(format!("Node {name} lacks the label of the control plane: {next}"));
             }

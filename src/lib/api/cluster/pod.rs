@@ -19,7 +19,8 @@ pub struct PodPolicy {
     /// Additional annotations for the etcd pods.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
-    /// Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
+    /// Labels that a node must have to run a member. Defaults to the control-plane nodes, and
+    /// after a pivot also the workers with the label `node-role.kubernetes.io/etcd`. The key
     /// `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`, for
     /// which the empty value matches any.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

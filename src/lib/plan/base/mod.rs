@@ -56,12 +56,14 @@ pub(crate) fn steady_lag(member: &ListedMember) -> Option<u64> {
     Some(now.max(before?)).filter(|lag| *lag <= CAUGHT_UP_ENTRIES)
 }
 
-/// The best next leader, which is the voter with the least lag in both samples. One with a slow disk
-/// is chosen only if no other is healthy.
+/// The best next leader among the voters that had caught up in both samples: one on a node with an
+/// API server, and then the one with the least lag. One with a slow disk is chosen only if no other
+/// is healthy.
 pub(crate) fn successor(voters: &[&ListedMember]) -> Option<MemberId> {
     let has_fast = voters.iter().any(|m| is_healthy(m) && !m.is_slow);
     let suitable = voters.iter().filter(|m| !(has_fast && m.is_slow));
-    suitable.filter_map(|m| Some((steady_lag(m)?, m.id))).min().map(|(_, id)| id)
+    let ranks = suitable.filter_map(|m| Some((!m.has_api_server, steady_lag(m)?, m.id)));
+    ranks.min().map(|(_, _, id)| id)
 }
 
 /// Transfers the leadership to the best of the candidates, or waits until one has caught up.

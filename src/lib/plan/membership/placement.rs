@@ -67,7 +67,7 @@ pub(crate) fn causes(o: &Observed) -> Option<String> {
 }
 
 /// The first reason why a node cannot get a seat, to follow its name in a sentence.
-pub(crate) fn cause(o: &Observed, node: &Node) -> Option<String> {
+fn cause(o: &Observed, node: &Node) -> Option<String> {
     let cause = match (node.readiness, &node.obstacle) {
         (Readiness::NotReady, _) => "is not Ready",
         // During a pivot a node may lack its network add-on, which is installed later.
@@ -106,8 +106,8 @@ pub(crate) fn relocate(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     free(o, members, &taken).map(|_| Plan::Do(Step::Unseat { node: late.node.clone() }))
 }
 
-/// The free node in the least crowded zone, then by name. Nodes with a recent eviction come last,
-/// and a lost voter does not count for its zone.
+/// The free node in the least crowded zone, then by name. Workers come after the others, and nodes
+/// with a recent eviction last. A lost voter does not count for its zone.
 fn free<'a>(o: &'a Observed, members: &[ListedMember], taken: &[NodeName]) -> Option<&'a Node> {
     let lost = replace::lost(o, members).map(|(seat, _)| &seat.node);
     let mut crowd: BTreeMap<&str, usize> = BTreeMap::new();
@@ -115,6 +115,7 @@ fn free<'a>(o: &'a Observed, members: &[ListedMember], taken: &[NodeName]) -> Op
         *crowd.entry(&node.zone).or_default() += 1;
     }
     o.nodes.iter().filter(|n| !taken.contains(&n.name) && cause(o, n).is_none()).min_by_key(|n| {
-        (evict::recent_eviction(o, n), crowd.get(n.zone.as_str()).copied().unwrap_or(0), &n.name)
+        let crowd = crowd.get(n.zone.as_str()).copied().unwrap_or(0);
+        (evict::recent_eviction(o, n), n.is_worker, crowd, &n.name)
     })
 }

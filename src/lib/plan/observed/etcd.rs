@@ -56,6 +56,8 @@ pub struct ListedMember {
     pub health: EtcdHealth,
     /// Whether its disk is slow. That does not make it unhealthy.
     pub is_slow: bool,
+    /// Whether an API server on its node uses this etcd.
+    pub has_api_server: bool,
 }
 
 /// The health that a member reports.

@@ -78,6 +78,8 @@ pub struct Observed {
     pub stores: Stores,
     /// When this controller last transferred the leadership from a member with a slow disk.
     pub leader_moved_at: Option<Timestamp>,
+    /// When this controller last transferred the leadership from a node without an API server.
+    pub leader_returned_at: Option<Timestamp>,
     /// The members' databases.
     pub space: Space,
     /// The input of the rules in [`crate::kubeadm`].
@@ -139,7 +141,8 @@ pub struct Spec {
     pub preflight_only: bool,
     /// The hold that an administrator has overridden by annotation.
     pub overruled: Option<HoldReason>,
-    /// The node whose member should be the leader, according to the annotation.
+    /// The node whose member should be the leader, according to the annotation. Once that is
+    /// removed, the node that it named stays here for as long as its member leads.
     pub leader: Option<NodeName>,
 }
 
@@ -172,6 +175,8 @@ pub struct Node {
     pub readiness: Readiness,
     /// `spec.unschedulable`. The node is probably about to be taken down.
     pub cordoned: bool,
+    /// Whether it is outside the control plane whose data the cluster stores.
+    pub is_worker: bool,
     /// Whether its agent responds.
     pub agent: AgentView,
     /// When a learner was last evicted from it. This is reset once it has a voter.

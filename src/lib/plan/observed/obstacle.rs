@@ -11,6 +11,8 @@ use etcd_operator_types::NodeName;
 pub enum Obstacle {
     /// It lacks a label of `spec.pod.nodeSelector`.
     NotSelected,
+    /// It is a worker with the label for a member, which this cluster does not use.
+    LabelNotUsed,
     /// It has no EtcdMember, or its agent has yet to report what is on it.
     Unreported,
     /// The operator does not choose the nodes of this cluster's members.
@@ -46,6 +48,7 @@ impl Obstacle {
         match self {
             Self::SharedAddress { .. } | Self::OtherSource { .. } => true,
             Self::NotSelected
+            | Self::LabelNotUsed
             | Self::Unreported
             | Self::NotPlacedByOperator
             | Self::OtherEtcd
@@ -59,6 +62,10 @@ impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::NotSelected => f.write_str("does not match spec.pod.nodeSelector"),
+            Self::LabelNotUsed => f.write_str(
+                "has the label node-role.kubernetes.io/etcd, which this cluster does not use (see \
+                 \"Members on workers\" in docs/install.md)",
+            ),
             Self::Unreported => f.write_str("has no agent that has reported"),
             Self::NotPlacedByOperator => f.write_str("gets a member only from `kubeadm join`"),
             Self::OtherEtcd => f.write_str("runs another etcd of this name"),

@@ -85,3 +85,83 @@ fn nothing_hands_the_leadership_to_a_slow_disk() {
     does(&fragmented(slow(&[2])), Step::MoveLeader { from: id(1), to: id(3) });
     assert_eq!(plan(&fragmented(slow(&[2, 3]))), Plan::Done);
 }
+
+/// Three voters behind relays, the first leads; this one is on a worker.
+fn with_worker(worker: usize) -> Observed {
+    let mut o = Observed { all_relayed: true, ..slow(&[]) };
+    (1..=3).for_each(|n| member(&mut o, n).has_api_server = n != worker);
+    o
+}
+
+#[test]
+fn a_leader_on_a_worker_hands_over_once_in_five_minutes() {
+    does(&with_worker(1), Step::MoveLeader { from: id(1), to: id(2) });
+    assert_eq!(plan(&with_worker(2)), Plan::Done);
+    let (recently, long_ago) = (Some(NOW - ms(299_000)), Some(NOW - ms(300_000)));
+    assert_eq!(plan(&Observed { leader_returned_at: recently, ..with_worker(1) }), Plan::Done);
+    assert_eq!(plan(&Observed { leader_moved_at: recently, ..with_worker(1) }), Plan::Done);
+    let o = Observed { leader_returned_at: long_ago, leader_moved_at: long_ago, ..with_worker(1) };
+    assert_eq!(plan(&o), plan(&with_worker(1)));
+}
+
+#[test]
+fn a_leader_on_a_worker_hands_over_only_to_a_steady_member_and_waits_for_none() {
+    let flaws: [fn(&mut Observed, usize); 5] = [
+        |o, n| member(o, n).has_api_server = false,
+        |o, n| member(o, n).is_slow = true,
+        |o, n| member(o, n).health = lagging(0, None),
+        |o, n| o.seats[n - 1].is_leaving = true,
+        |o, n| o.seats[n - 1].up_since = Some(NOW - ms(29_000)),
+    ];
+    for (index, flaw) in flaws.iter().enumerate() {
+        let mut o = with_worker(1);
+        flaw(&mut o, 2);
+        assert_eq!(plan(&o), Plan::Do(Step::MoveLeader { from: id(1), to: id(3) }), "{index}");
+        flaw(&mut o, 3);
+        assert_eq!(plan(&o), Plan::Done, "{index}");
+    }
+}
+
+#[test]
+fn a_leader_on_a_worker_stays_if_a_transfer_could_fail_a_request() {
+    assert_eq!(plan(&Observed { all_relayed: false, ..with_worker(1) }), Plan::Done);
+    let mut o = with_worker(1);
+    member(&mut o, 3).health = EtcdHealth::Unknown;
+    waits(&o, WaitFor::VotersHealthy);
+}
+
+#[test]
+fn an_administrator_and_a_slow_disk_may_give_the_leadership_to_a_worker() {
+    let mut o = with_worker(1);
+    o.spec.leader = Some(name(1));
+    assert_eq!(plan(&o), Plan::Done);
+    let mut o = with_worker(2);
+    o.spec.leader = Some(name(2));
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+
+    let mut o = Observed { leader_returned_at: Some(NOW), ..with_worker(2) };
+    member(&mut o, 3).has_api_server = false;
+    member(&mut o, 1).is_slow = true;
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+}
+
+#[test]
+fn a_leader_that_must_stop_prefers_a_successor_with_an_api_server() {
+    let mut o = with_worker(2);
+    o.seats[0].runs_with = RunsWith::Outdated;
+    member(&mut o, 3).health = lagging(50, Some(50));
+    does(&o, Step::MoveLeader { from: id(1), to: id(3) });
+    member(&mut o, 3).is_slow = true;
+    does(&o, Step::MoveLeader { from: id(1), to: id(2) });
+}
+
+#[test]
+fn a_worker_gets_a_member_only_if_no_control_plane_node_is_free() {
+    let mut o = after_the_pivot(1);
+    o.spec.size = 3;
+    o.nodes.truncate(4);
+    (o.nodes[1].is_worker, o.nodes[1].zone) = (true, "elsewhere".into());
+    does(&o, Step::AssignSeats { nodes: vec![name(3), name(4)] });
+    o.nodes.truncate(3);
+    does(&o, Step::AssignSeats { nodes: vec![name(3), name(2)] });
+}

@@ -8,6 +8,7 @@ fn a_member_is_named_by_the_sixteen_hex_digits_that_etcdctl_takes() {
     members(&mut o).push(ListedMember {
         id: MemberId(0x8e9e_05c5_2164_694d),
         is_slow: false,
+        has_api_server: false,
         name: String::new(),
         peer_urls: vec!["https://10.9.9.9:2380".into(), "https://10.9.9.10:2380".into()],
         is_learner: true,

@@ -11,6 +11,7 @@ fn voters(healthy: usize, down: usize) -> Vec<ListedMember> {
         .map(|n| ListedMember {
             id: id(n),
             is_slow: false,
+            has_api_server: false,
             name: format!("cp{n}-1"),
             peer_urls: vec![url(n)],
             is_learner: false,
@@ -24,6 +25,7 @@ fn and_a_learner(mut members: Vec<ListedMember>, health: EtcdHealth) -> Vec<List
     members.push(ListedMember {
         id: LEARNER,
         is_slow: false,
+        has_api_server: false,
         name: String::new(),
         peer_urls: vec![url(9)],
         is_learner: true,

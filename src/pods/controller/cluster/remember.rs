@@ -7,12 +7,14 @@ use std::time::Duration;
 use etcd_operator_plan::{Preparation, Sample, StallTimer};
 use etcd_operator_types::Timestamp;
 
-use super::observe::{boot, kubeadm, learners, maintenance, rollout, seats};
+use super::observe::{boot, kubeadm, leader, learners, maintenance, rollout, seats};
 use super::view::View;
 use crate::context::Context;
 use crate::state::ClusterState;
 
 pub(super) fn observation(context: &Context, view: &View, state: &mut ClusterState) {
+    let chosen = &mut state.maintenance.repairs.chosen_leader;
+    *chosen = leader::chosen(view, chosen.take());
     let ClusterState { health, lifecycle, membership, pivot, .. } = state;
     let (args, now) = (&context.args, view.now);
     pivot.signalled_since = boot::is_signalled(view).then(|| pivot.signalled_since.unwrap_or(now));

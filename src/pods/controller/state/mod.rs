@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) use connections::{ClientKey, Connections, Credentials, READ_TIMEOUT};
+use etcd_operator_api::cluster::Deadline;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::dial::Dial;
 use etcd_operator_plan::admission::Rejected;
@@ -96,6 +97,7 @@ impl ClusterState {
         self.maintenance.repairs.defragmented.retain(|_, at| *at <= now);
         self.maintenance.repairs.disarmed.retain(|_, at| *at <= now);
         self.maintenance.repairs.leader_moved_at.take_if(|at| *at > now);
+        self.maintenance.repairs.leader_returned_at.take_if(|at| *at > now);
     }
 }
 
@@ -172,6 +174,11 @@ impl FailedDrains {
         recent.map_or(0, |(count, _)| *count)
     }
 
+    /// When the last of the failures is forgotten.
+    pub(crate) fn expiry(&self) -> Option<Timestamp> {
+        self.0.values().map(|(_, last)| *last + DRAIN_BACKOFF).max()
+    }
+
     pub(crate) fn add(&mut self, id: MemberId, now: Timestamp) {
         self.0.insert(id, (self.count(id, now) + 1, now));
     }
@@ -243,6 +250,10 @@ pub(crate) struct Repairs {
     pub(crate) last_disarm: Option<Timestamp>,
     /// When the leadership was last transferred from a member with a slow disk.
     pub(crate) leader_moved_at: Option<Timestamp>,
+    /// When it was last transferred from a node without an API server.
+    pub(crate) leader_returned_at: Option<Timestamp>,
+    /// The node that an administrator has named as the leader, for as long as its member leads.
+    pub(crate) chosen_leader: Option<NodeName>,
 }
 
 #[derive(Default)]
@@ -269,6 +280,8 @@ pub(crate) struct Reported {
     pub(crate) clients: Vec<RemoteClient>,
     /// The reason for which the cluster is blocked, and since when.
     pub(crate) hold: Option<(HoldReason, Timestamp)>,
+    /// The deadline of the last reconcile, and since when it has been the same.
+    pub(crate) deadline: Option<(Deadline, Timestamp)>,
     /// The steps that were taken while no Event could be written, with what was observed then.
     pub(crate) backlog: Vec<(Step, Observed)>,
 }

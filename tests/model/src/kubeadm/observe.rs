@@ -58,6 +58,7 @@ pub(super) fn observe(cluster: &Cluster) -> Observed {
         alarmed: Vec::new(),
         stores: plan::Stores::Compared { same, other: Vec::new(), down: Vec::new() },
         leader_moved_at: None,
+        leader_returned_at: None,
         ineligible_nodes: Vec::new(),
         space: plan::Space::default(),
     }
@@ -111,6 +112,7 @@ fn member(cluster: &Cluster, index: usize, node: &Node) -> plan::ListedMember {
     plan::ListedMember {
         id: node.id,
         is_slow: false,
+        has_api_server: false,
         name: name(index).to_string(),
         peer_urls: vec![url(index)],
         is_learner: false,
@@ -122,6 +124,7 @@ fn ready_node(index: usize) -> plan::Node {
     plan::Node {
         name: name(index),
         zone: String::new(),
+        is_worker: false,
         readiness: plan::Readiness::Ready,
         cordoned: false,
         agent: plan::AgentView::Fresh,

@@ -28,12 +28,19 @@ pub(super) async fn run(
         state.membership.lost_at = Some(view.now);
     }
     let result = dispatch(context, view, state, step).await;
-    // Only a transfer off a slow disk starts the cooldown, and a failed one may have taken effect.
+    // Each cause of a transfer has its own cooldown, and a failed transfer may have taken effect.
     if let Step::MoveLeader { from, .. } = step
-        && crate::cluster::observe::maintenance::slow_members(view).contains(from)
         && !matches!(result, Ok(Applied::NotYet))
     {
-        state.maintenance.repairs.leader_moved_at = Some(view.now);
+        let repairs = &mut state.maintenance.repairs;
+        if crate::cluster::observe::maintenance::slow_members(view).contains(from) {
+            repairs.leader_moved_at = Some(view.now);
+        }
+        if !crate::cluster::observe::api_servers::local_members(view).contains(from)
+            && !view.is_pivoting()
+        {
+            repairs.leader_returned_at = Some(view.now);
+        }
     }
     let outcome = match &result {
         Ok(Applied::Done) => "done",

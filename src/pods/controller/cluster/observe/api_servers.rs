@@ -6,7 +6,7 @@ use etcd_operator_api::member::{EtcdMember, lists_url};
 use etcd_operator_client::clock;
 use etcd_operator_plan::ApiServer;
 use etcd_operator_plan::lifecycle::preflight::ApiServerClient;
-use etcd_operator_types::Timestamp;
+use etcd_operator_types::{MemberId, Timestamp};
 use kube::Client;
 
 use super::relays;
@@ -30,6 +30,13 @@ pub(super) fn all(view: &View) -> Vec<ApiServer> {
         servers.extend(reported.map(|server| api_server(view, member, &server.etcd_servers)));
     }
     servers
+}
+
+/// The members on whose node an API server uses this etcd.
+pub(crate) fn local_members(view: &View) -> Vec<MemberId> {
+    let clients = all(view).into_iter().filter(|server| !server.lists.is_empty());
+    let member = |server: ApiServer| view.listed_member(view.member_of(server.node.as_str())?);
+    clients.filter_map(member).map(|member| member.id).collect()
 }
 
 fn api_server(view: &View, member: &EtcdMember, etcd_servers: &[String]) -> ApiServer {

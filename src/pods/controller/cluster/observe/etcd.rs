@@ -143,7 +143,9 @@ pub(super) fn members(view: &View, health: &Health) -> Etcd {
     let error = match &view.etcd {
         Ok(reading) => {
             let slow = maintenance::slow_members(view);
-            let members = reading.members.iter().map(|it| listed(it, health, &slow)).collect();
+            let local = super::api_servers::local_members(view);
+            let members =
+                reading.members.iter().map(|it| listed(it, health, &slow, &local)).collect();
             return Etcd::Known { cluster: reading.cluster_id, members };
         }
         Err(error) => error,
@@ -178,7 +180,7 @@ fn with_keepers_reports(view: &View, error: &ReadError) -> String {
     parts.join("; ")
 }
 
-fn listed(member: &Listed, health: &Health, slow: &[MemberId]) -> ListedMember {
+fn listed(member: &Listed, health: &Health, slow: &[MemberId], local: &[MemberId]) -> ListedMember {
     let lag = health.lag(member.id).map_or((u64::MAX, None), |lag| lag.effective);
     ListedMember {
         id: member.id,
@@ -186,6 +188,7 @@ fn listed(member: &Listed, health: &Health, slow: &[MemberId]) -> ListedMember {
         peer_urls: member.peer_urls.clone(),
         is_learner: member.is_learner,
         is_slow: slow.contains(&member.id),
+        has_api_server: local.contains(&member.id),
         health: match &member.status {
             None => EtcdHealth::Unknown,
             Some(status) if !status.is_healthy() => EtcdHealth::Unhealthy,

@@ -3,7 +3,7 @@
 //! from the connections and caches through which it reads.
 
 pub(super) mod admission;
-mod api_servers;
+pub(super) mod api_servers;
 pub(super) mod boot;
 mod boot_node;
 mod ca;
@@ -12,6 +12,7 @@ mod client_certificate;
 pub(super) mod clients;
 pub(super) mod etcd;
 pub(super) mod kubeadm;
+pub(super) mod leader;
 pub(super) mod learners;
 pub(super) mod maintenance;
 pub(super) mod member_sync;
@@ -34,7 +35,7 @@ use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_client::clock;
 use etcd_operator_plan::membership::numbering;
 use etcd_operator_plan::{Gate, Observed, Spec};
-use etcd_operator_types::{EtcdVersion, NodeName, names};
+use etcd_operator_types::{EtcdVersion, NodeName};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 pub(super) use outline::Outline;
@@ -154,7 +155,7 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
     Observed {
         now: view.now,
         step_rules: view.mode.step_rules,
-        spec: spec(view),
+        spec: spec(view, state),
         nodes: view.nodes.iter().map(|node| seats::node(view, node)).collect(),
         ineligible_nodes: obstacles::ineligible_nodes(view),
         seats: view.seats().into_iter().map(seat).collect(),
@@ -179,13 +180,14 @@ pub(super) fn observed(context: &Context, view: &View, state: &ClusterState) -> 
         alarmed: maintenance::corrupt(view),
         stores: maintenance::stores(view, &state.maintenance),
         leader_moved_at: state.maintenance.repairs.leader_moved_at,
+        leader_returned_at: state.maintenance.repairs.leader_returned_at,
         space,
         kubeadm: kubeadm::observed(view, lifecycle, args.roll_out.settle),
     }
 }
 
-fn spec(view: &View) -> Spec {
-    let (spec, annotations) = (&view.cluster.spec, view.cluster.annotations());
+fn spec(view: &View, state: &ClusterState) -> Spec {
+    let spec = &view.cluster.spec;
     let pivot = view.pivot.clone().unwrap_or_default();
     let restore = view.status.restore.as_ref().filter(|restore| restore.proven);
     Spec {
@@ -202,7 +204,7 @@ fn spec(view: &View) -> Spec {
         abort: pivot.abort,
         preflight_only: pivot.preflight_only,
         overruled: view.overruled(),
-        leader: annotations.get(names::LEADER).map(NodeName::from),
+        leader: leader::wanted(view, state.maintenance.repairs.chosen_leader.as_ref()),
     }
 }
 

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use etcd_operator_api::member::EtcdMember;
+use etcd_operator_api::workers;
 use etcd_operator_plan::Obstacle;
 use etcd_operator_plan::membership::numbering::generation_in;
 use etcd_operator_types::{NodeName, url};
@@ -52,6 +53,8 @@ pub(super) fn ineligible_nodes(view: &View) -> Vec<(NodeName, Obstacle)> {
     let obstacle = |node: &Node| {
         if preflight::is_selected(&view.cluster, node) {
             nodes::ips(node).is_empty().then_some(Obstacle::NoAddress)
+        } else if workers::applies_to(&view.cluster) && workers::is_labeled(node.labels()) {
+            Some(Obstacle::LabelNotUsed)
         } else {
             view.mode.serves_api.then_some(Obstacle::NotSelected)
         }

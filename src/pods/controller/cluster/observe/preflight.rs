@@ -69,7 +69,7 @@ fn agent<'a>(member: &'a EtcdMember, id: &str) -> Agent<'a> {
 }
 
 pub(super) fn is_selected(cluster: &EtcdCluster, node: &Node) -> bool {
-    cluster.spec.selects(node.labels())
+    etcd_operator_api::workers::selects(cluster, node.labels())
 }
 
 fn cluster(view: &View) -> ClusterFacts<'_> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use std::net::SocketAddr;
 
+use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_api::member::{EtcdMember, KeeperHandOverStep, KeeperStatus, RunSpec};
 use etcd_operator_backup::history::Copies;
 use etcd_operator_plan::mode::CaSource;
@@ -32,6 +33,7 @@ pub(super) fn node(view: &View, node: &Node) -> plan::Node {
     plan::Node {
         zone: node.labels().get("topology.kubernetes.io/zone").cloned().unwrap_or_default(),
         cordoned: nodes::is_cordoned(node),
+        is_worker: view.mode.serves_api && !node.labels().contains_key(CONTROL_PLANE_LABEL),
         readiness: nodes::readiness(node),
         agent: if member.is_some_and(|member| member.is_fresh()) {
             AgentView::Fresh
