@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_api::backup::{EtcdBackupStatus, Recording};
 use etcd_operator_api::{EtcdBackup, EtcdCluster};
+use etcd_operator_backup::handover::{Longest, Unshared};
 use etcd_operator_backup::history::{Copies, Window, local_zone};
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
@@ -36,6 +37,23 @@ pub(crate) fn copies_of(backup: &EtcdBackup, now: Timestamp) -> Option<Copies<'_
     let seconds = backup.spec.continuous.as_ref()?.window_in_second;
     let reports = &backup.status.as_ref()?.recordings;
     Some(Copies { reports, window: Duration::from_secs(seconds.unsigned_abs()), now })
+}
+
+/// The history that only one member's node has, although the backup should have a second copy.
+pub(crate) fn unshared(
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    now: Timestamp,
+) -> Option<Unshared> {
+    let members = &cluster.status.as_ref()?.member_states;
+    let wanted = backup.spec.node.clone().unwrap_or_default().copies;
+    if backup.spec.suspend || wanted < 2 || members.len() < 2 {
+        return None;
+    }
+    let copies = copies_of(backup, now)?;
+    let mut reports = copies.reports.to_vec();
+    reports.retain(|copy| members.iter().any(|member| member.node == copy.node));
+    Longest::of(Copies { reports: &reports, ..copies })?.unshared()
 }
 
 fn mark(backup: &mut EtcdBackup, is_stranded: impl Fn(&str) -> bool, now: Timestamp) {

@@ -107,7 +107,7 @@ pub struct EtcdBackupSpec {
     /// it replaces `spec.backupEncryption` of the EtcdCluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub encryption: Option<BackupEncryption>,
-    /// Allows backups without encryption in the object store. Whoever can read them has every
+    /// Allows backups without encryption in the object store. Anyone who can read them has every
     /// Secret of the cluster. If false, an EtcdBackup without recipients is refused, unless the
     /// newest backup under its prefix is unencrypted too. The recipients of the EtcdCluster still
     /// apply.
@@ -298,6 +298,10 @@ pub struct EtcdBackupStatus {
     /// All copies of the newest backup, the one with the highest revision first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub newest: Vec<Copy>,
+    /// The newest backup, if it was deleted from its object store. It still decides whether the
+    /// next backup may be unencrypted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost: Option<Copy>,
     /// The copies of a continuous backup, and what each can restore.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub recordings: Vec<Recording>,
@@ -436,9 +440,9 @@ pub struct Run {
 pub enum BackupReason {
     /// All requested copies were taken and verified.
     Verified,
-    /// Fewer copies were taken, or are left, than requested.
+    /// Fewer copies were taken, or are left, than requested, or only one has the whole history.
     FewerCopies,
-    /// The nodes have lost all copies of the newest backup.
+    /// All copies of the newest backup are gone.
     CopiesLost,
     /// The schedule cannot be parsed.
     ScheduleInvalid,

@@ -12,6 +12,7 @@ mod encryption;
 mod error;
 mod fetch;
 mod format;
+pub mod handover;
 pub mod history;
 mod http;
 mod job;
@@ -32,7 +33,7 @@ mod take;
 
 pub use aws::{AwsProfile, AwsProfileError};
 pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, Redacted};
-pub use descent::{Claim, Descent};
+pub use descent::{Claim, DataHash, Descent};
 pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;

@@ -9,6 +9,7 @@ mod chain;
 mod der;
 mod files;
 mod insecure;
+mod mutual;
 mod names;
 mod signature;
 mod syntax;
@@ -21,6 +22,7 @@ pub use bundle::{
 };
 pub use chain::{Roots, Usage};
 pub use files::{Revoked, expiries, expiry, identity};
+pub use mutual::between_clients;
 pub use names::{has_name, subject};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, ring};

@@ -5,6 +5,7 @@
 
 mod backup;
 mod boot;
+mod handover;
 mod harness;
 mod restore;
 

@@ -1,6 +1,7 @@
-//! What the real controller makes of copies that their nodes have lost. The test writes the agents'
+//! What the real controller makes of copies that are gone. The test writes the agents'
 //! reports, which `agent/backup.rs` checks.
 
+use etcd_operator_bed::stores::{BUCKET, ID, SECRET, Server};
 use serde_json::{Value, json};
 
 use super::controller::start_controller;
@@ -64,6 +65,68 @@ fn only_a_copy_that_its_agent_reports_as_lost_leaves_the_status() {
         || api.ok(&flags, None),
         |events| events.contains(&path("single")) && events.contains(&path("daily")),
     );
+}
+
+#[test]
+#[ignore = "needs etcd, Kubernetes and an object store; long"]
+fn a_backup_that_was_deleted_from_its_bucket_leaves_the_status() {
+    let api = Api::up();
+    api.ok(&["apply", "-k", &format!("{ROOT}/crds")], None);
+    api.ok(
+        &["wait", "--for=condition=Established", &timeout_flag("timeout"), "crd", "--all"],
+        None,
+    );
+    let store = Server::up("127.0.0.1");
+    let credentials = format!("[default]\naws_access_key_id={ID}\naws_secret_access_key={SECRET}");
+    api.create(&json!({
+        "apiVersion": "v1",
+        "kind": "Secret",
+        "metadata": {"name": "etcd-backup", "namespace": "kube-system"},
+        "stringData": {"credentials": credentials, "ca.crt": store.ca},
+    }));
+    let stem = "20260101T000000Z-run-1";
+    let cases = [
+        ("kept", &["db.zst", "json"][..], "etcd-backup"),
+        ("unreadable", &[], "absent"),
+        ("without-data", &["json"], "etcd-backup"),
+        ("without-manifest", &["db.zst"], "etcd-backup"),
+    ];
+    for (name, suffixes, secret) in cases {
+        let dir = store.path(&format!("data/{BUCKET}/{name}"));
+        std::fs::create_dir_all(&dir).unwrap();
+        for suffix in suffixes {
+            std::fs::write(dir.join(format!("{stem}.{suffix}")), "x").unwrap();
+        }
+        let s3 = json!({
+            "path": format!("{BUCKET}/{name}"), "endpoint": store.endpoint(), "forcePathStyle": true,
+            "awsSecret": secret, "caSecret": secret,
+        });
+        api.create(&object(
+            "EtcdBackup",
+            name,
+            json!({"clusterName": "c", "storageType": "S3", "s3": s3}),
+        ));
+        let time = api.field("etcdbackup", name, ".metadata.creationTimestamp");
+        let copy = json!({
+            "path": format!("s3://{BUCKET}/{name}/{stem}.db.zst"), "time": time, "etcdVersion": "3.6.0",
+            "clusterID": "1", "revision": 1, "bytes": 1, "dbBytes": 1, "sha256": "",
+        });
+        let status = json!({
+            "succeeded": true, "reason": "Verified", "newest": [copy], "lastExecutionDate": time,
+        });
+        set_status(&api, "etcdbackup", name, status);
+    }
+    let _controller = start_controller(&api, crate::ports::reserve(5), "only");
+    let fields = ".status.reason}:{.status.newest[*].revision}:{.status.lost.revision";
+    for name in ["without-data", "without-manifest"] {
+        let found = || api.field("etcdbackup", name, fields);
+        wait_for_text("the loss", found, |found| found == "CopiesLost::1");
+    }
+    for name in ["kept", "unreadable"] {
+        let generation = || api.field("etcdbackup", name, ".status.observedGeneration");
+        wait_for_text("a reconcile", generation, |generation| generation == "1");
+        assert_eq!(api.field("etcdbackup", name, fields), "Verified:1:");
+    }
 }
 
 fn object(kind: &str, name: &str, spec: Value) -> Value {

@@ -60,6 +60,14 @@ pub struct RecordingRequest {
     /// Names of the histories that this cluster's backups supersede.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<String>,
+    /// IP address and port of another node's agent, whose copy starts earlier. This node replaces
+    /// its own copy with that one, and continues it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy_from: Option<String>,
+    /// Whether another node wants this copy. The agent then serves it to the clients of etcd, on
+    /// the member's address and the seat's `probePort`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offer: bool,
 }
 
 /// Request to report the copy of a continuous backup that a node no longer records, if it has one.
@@ -124,6 +132,9 @@ pub struct Recording {
     /// Human-readable reason why the latest state in this copy is ambiguous, with the action to take.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ambiguity: String,
+    /// Human-readable reason why the older history cannot be copied from another node.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub copy_error: String,
 }
 
 /// A time in which every moment can be restored.

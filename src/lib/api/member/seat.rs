@@ -44,6 +44,16 @@ pub struct Seat {
     pub order: OrderSpec,
 }
 
+impl Seat {
+    /// Where the agent serves its copy of a continuous backup to another node. The probes use that
+    /// port only on loopback.
+    #[must_use]
+    pub fn handover_address(&self) -> Option<std::net::SocketAddr> {
+        let peer = etcd_operator_types::url::strict_address(&self.order.peer_url)?;
+        Some((peer.ip(), self.probe_port).into())
+    }
+}
+
 /// Inputs of the static pod. A change restarts etcd.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
 pub struct Pod {

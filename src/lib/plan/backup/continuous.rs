@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_types::NodeName;
 
-/// Another node starts with an empty window, so a recorder is not replaced for a reboot.
+/// Another node would have to copy the whole history, so a recorder is not replaced for a reboot.
 const LOST_AFTER: Duration = Duration::from_secs(600);
 
 /// A node whose member is a voter.
@@ -18,6 +18,8 @@ pub struct Voter {
     pub has_copy: bool,
     /// For how long its member has been unhealthy, if it is.
     pub unhealthy_for: Option<Duration>,
+    /// Whether its Node was deleted. Nobody then waits for an unhealthy member.
+    pub is_node_gone: bool,
     /// Whether its member is the leader.
     pub is_leader: bool,
     /// Whether it runs an API server of the cluster that is backed up. Only such a node can add the
@@ -42,7 +44,7 @@ pub enum Members {
 pub fn recorders(voters: &[Voter], copies: usize, members: Members) -> Vec<NodeName> {
     let is_recorded = voters.iter().any(|it| it.is_recording && it.unhealthy_for.is_none());
     let rank = |voter: &Voter| match (voter.is_recording, voter.unhealthy_for) {
-        (true, time) if time.is_none_or(|time| time < LOST_AFTER) => Some(0),
+        (true, time) if time.is_none_or(|time| time < LOST_AFTER && !voter.is_node_gone) => Some(0),
         (false, None) if members == Members::Changing && is_recorded => None,
         (false, None) => Some(if voter.has_copy { 1 } else { 2 }),
         (true, _) => Some(3),
@@ -87,6 +89,7 @@ mod tests {
             is_recording,
             has_copy: false,
             unhealthy_for: seconds.map(Duration::from_secs),
+            is_node_gone: false,
             is_leader: number == 1,
             has_api_server: true,
         };
@@ -117,6 +120,7 @@ mod tests {
             is_recording,
             has_copy,
             unhealthy_for: None,
+            is_node_gone: false,
             is_leader: false,
             has_api_server: true,
         };
@@ -128,12 +132,30 @@ mod tests {
     }
 
     #[test]
+    fn a_recorder_whose_node_was_deleted_is_replaced_as_soon_as_it_is_unhealthy() {
+        let voter = |node: &str, is_recording, unhealthy_for| Voter {
+            node: node.into(),
+            is_recording,
+            has_copy: false,
+            unhealthy_for,
+            is_node_gone: is_recording,
+            is_leader: false,
+            has_api_server: true,
+        };
+        for (unhealthy_for, expected) in [(None, "cp1"), (Some(Duration::ZERO), "cp2")] {
+            let all = [voter("cp1", true, unhealthy_for), voter("cp2", false, None)];
+            assert_eq!(recorders(&all, 1, Members::Steady), [expected.into()]);
+        }
+    }
+
+    #[test]
     fn a_leader_beside_an_api_server_records_before_a_follower_on_a_worker() {
         let voter = |node: &str, is_leader, has_api_server| Voter {
             node: node.into(),
             is_recording: false,
             has_copy: false,
             unhealthy_for: None,
+            is_node_gone: false,
             is_leader,
             has_api_server,
         };

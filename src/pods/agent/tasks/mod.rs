@@ -7,6 +7,7 @@ pub(crate) mod copies;
 pub(crate) mod drill;
 mod error;
 pub(crate) mod former;
+mod handover;
 pub(crate) mod preflight;
 pub(crate) mod recording;
 pub(crate) mod restore;

@@ -10,11 +10,13 @@ use std::time::Duration;
 
 use etcd_operator_api::backup::{Recording, RecordingRequest};
 use etcd_operator_api::member::{BackupReport, OrderSpec};
+use etcd_operator_backup::handover::remove_leftovers;
 use etcd_operator_backup::history::{Budget, Cap, RecorderSettings, RecorderTask, Source, State};
-use etcd_operator_backup::{DiskReserve, Error, Request, Store};
+use etcd_operator_backup::{DiskReserve, Error, FailureReason, Request, Store};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 
+use super::handover::{self, Fetch, Offer, Progress};
 use crate::context::MemberContext;
 use crate::host::files;
 use crate::member::order;
@@ -22,7 +24,11 @@ use crate::problem::Problem;
 
 /// The recorders of one EtcdMember, by the name of their EtcdBackup.
 #[derive(Default)]
-pub(crate) struct Recorders(BTreeMap<String, Running>);
+pub(crate) struct Recorders {
+    running: BTreeMap<String, Running>,
+    fetches: BTreeMap<String, Fetch>,
+    offer: Offer,
+}
 
 /// The settings whose change restarts a recorder.
 #[derive(Clone, PartialEq)]
@@ -44,7 +50,7 @@ struct Running {
 
 impl Recorders {
     pub(super) fn state(&self, backup: &str) -> Option<Arc<State>> {
-        self.0.get(backup).map(|running| running.task.state())
+        self.running.get(backup).map(|running| running.task.state())
     }
 
     /// Starts and stops recorders, and returns `status.recordings`. `backups` belongs to the same
@@ -56,25 +62,85 @@ impl Recorders {
     ) -> Result<Vec<Recording>, Problem> {
         let requests = context.member.spec.recordings.iter();
         let wanted = Vec::from_iter(requests.filter_map(|request| config(context, request)));
-        self.0.retain(|_, running| wanted.contains(&running.config));
+        self.running.retain(|_, running| wanted.contains(&running.config));
+        self.offer.reconcile(context);
+        self.update_fetches(context);
         let mut reports = Vec::new();
         for config in wanted {
             let name = config.request.backup.clone();
             // An administrator may remove the directory to free space.
             files::make_dir(&context.paths().backups().join(&name), 0o700)?;
-            let running = match self.0.remove(&name) {
-                Some(running) => running,
-                None => start(context, config)?,
+            let last = last_report(context, name.clone());
+            let copy_error = match self.fetch(context, &config) {
+                // A node without a copy of its own would take a snapshot only to replace it.
+                Progress::Downloading
+                    if !last.windows.is_empty() || self.running.contains_key(&name) =>
+                {
+                    last.copy_error.clone()
+                }
+                Progress::Downloading | Progress::Installing => {
+                    reports.push(while_copying(last));
+                    continue;
+                }
+                Progress::Done => String::new(),
+                Progress::Failed(why) => why,
             };
-            let running = self.0.entry(name.clone()).or_insert(running);
+            let running = match self.running.remove(&name) {
+                Some(running) => running,
+                None => {
+                    if !self.fetches.contains_key(&name) {
+                        remove_leftovers(&context.paths().backups().join(&name));
+                    }
+                    start(context, config)?
+                }
+            };
+            let running = self.running.entry(name.clone()).or_insert(running);
             let taken = backups.iter().find(|report| report.name == name && report.taken.is_some());
             if let Some(taken) = taken.filter(|report| report.id != running.announced) {
                 running.announced.clone_from(&taken.id);
                 running.task.state().snapshot_taken();
             }
-            reports.push(running.task.state().report(&last_report(context, name), clock::now()));
+            let report = running.task.state().report(&last, clock::now());
+            reports.push(Recording { copy_error, ..report });
         }
         Ok(reports)
+    }
+
+    /// Keeps one [`Fetch`] for each request with a source. An installation always finishes.
+    fn update_fetches(&mut self, context: &MemberContext) {
+        let requests = context.member.spec.recordings.iter();
+        let sources =
+            BTreeMap::from_iter(requests.filter_map(|it| Some((&it.name, it.copy_from.as_ref()?))));
+        self.fetches.retain(|name, fetch| {
+            fetch.is_installing() || sources.get(name) == Some(&&fetch.source)
+        });
+        for (name, source) in sources {
+            self.fetches.entry(name.clone()).or_insert_with(|| Fetch::new(source.clone()));
+        }
+    }
+
+    fn fetch(&mut self, context: &MemberContext, config: &Config) -> Progress {
+        let Request { backup, cluster_uid, .. } = &config.request;
+        let Some(fetch) = self.fetches.get(backup) else { return Progress::Done };
+        let owner = handover::owner(context, backup, cluster_uid);
+        let space = DiskReserve::new(owner.dir.clone(), config.threshold);
+        fetch.reconcile(context, owner, space, || drop(self.running.remove(backup)))
+    }
+}
+
+/// The report of a node that does not record yet. It changes only with the heartbeat.
+fn while_copying(last: Recording) -> Recording {
+    let message = "the history is being copied from another node";
+    let now = clock::now();
+    if last.message == message && !last.is_silent(now + Recording::HEARTBEAT / 2) {
+        return last;
+    }
+    Recording {
+        time: now.to_string(),
+        reason: FailureReason::CatchingUp.to_string(),
+        message: message.into(),
+        needs_snapshot: false,
+        ..last
     }
 }
 

@@ -9,8 +9,8 @@ use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
 use serde_json::json;
 
+use super::outcome::Failure;
 use super::source::Source;
-use super::status::Failure;
 use super::{observe, refusal};
 use crate::context::Context;
 use crate::error::{Result, api_error};

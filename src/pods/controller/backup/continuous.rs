@@ -10,6 +10,7 @@ use etcd_operator_api::backup::{
 use etcd_operator_api::cluster::{MemberRole, MemberState};
 use etcd_operator_api::member::Role;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdMemberSpec};
+use etcd_operator_backup::history::Copies;
 use etcd_operator_backup::{DiskReserve, Unencrypted};
 use etcd_operator_client::clock;
 use etcd_operator_plan::backup::continuous::{self as plan, Copy, Voter};
@@ -17,8 +18,9 @@ use etcd_operator_types::{NodeName, Timestamp};
 use kube::runtime::reflector::Store;
 use kube::{Resource as _, ResourceExt as _};
 
+use super::handover::Handover;
+use super::outcome::Failure;
 use super::source::{Connection, Found, Missing, Source};
-use super::status::Failure;
 use super::{Watched, observe, refusal};
 use crate::args::Scope;
 use crate::context::Context;
@@ -60,6 +62,8 @@ pub(super) async fn sync(
         size_limit: backup.spec.continuous.as_ref().and_then(|options| options.size_limit),
         eviction_percent: None,
         supersedes: backup.spec.supersedes.clone(),
+        copy_from: None,
+        offer: false,
     };
     on_nodes(context, backup, &managed.cluster, &managed.members, &request, now).await
 }
@@ -116,6 +120,7 @@ async fn on_nodes(
             is_recording: member.spec.recordings.iter().any(|it| it.name == request.name),
             has_copy: observe::recording(member, &request.name).is_some(),
             unhealthy_for: (!state.healthy).then(|| now.since(since)),
+            is_node_gone: member.spec.node_gone,
             is_leader: state.leader,
             has_api_server: observe::has_api_server(cluster, member),
         })
@@ -134,27 +139,29 @@ async fn on_nodes(
     let (recorders, others): (Vec<_>, Vec<_>) =
         on_nodes.partition(|it| it.spec.role == Role::Member && is_chosen(it));
     let nodes = context.nodes.of(cluster, members, None, &mut None).await?;
-    let mut reports = Vec::new();
+    let report = |member: &&EtcdMember| observe::recording(member, &request.name).cloned();
+    let mut reports = Vec::from_iter(recorders.iter().filter_map(report));
+    let window = Duration::from_secs(request.window_seconds.unsigned_abs());
+    let handover = Handover::of(&recorders, Copies { reports: &reports, window, now });
+    reports.retain(|report| !report.is_former());
     for member in recorders {
         let node = nodes.iter().find(|node| node.name_any() == member.spec.node_name);
         let eviction_percent = node.and_then(nodes::withheld_storage);
         let eviction_percent =
             eviction_percent.filter(|it| it.unsigned_abs() > DiskReserve::EVICTION_PERCENT);
+        let mut own = RecordingRequest { eviction_percent, ..request.clone() };
+        handover.iter().for_each(|handover| handover.add_to(&mut own, member));
         let edit = |spec: &mut EtcdMemberSpec| {
             withdraw(spec, &request.name);
-            spec.recordings.push(RecordingRequest { eviction_percent, ..request.clone() });
+            spec.recordings.push(own.clone());
             spec.recordings.sort_by(|a, b| a.name.cmp(&b.name));
             spec.recipients = cluster.spec.recipients();
         };
         members::change(context, member, edit).await?;
-        reports.extend(
-            observe::recording(member, &request.name).filter(|it| !it.is_former()).cloned(),
-        );
     }
     let recorded = Vec::from_iter(reports.iter().map(to_copy));
     for member in others {
         let report = observe::recording(member, &request.name).filter(|it| it.is_former());
-        let window = Duration::from_secs(request.window_seconds.unsigned_abs());
         let last = report.and_then(|it| it.windows.last()).map(|it| it.last_revision);
         let former = FormerRecording {
             name: request.name.clone(),

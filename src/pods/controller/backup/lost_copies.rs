@@ -1,11 +1,16 @@
-//! Takes the copies that their nodes have lost out of an EtcdBackup's status.
+//! Takes the copies that are gone out of an EtcdBackup's status.
 //!
 //! Each node's EtcdMember names the files that the status lists there, and its agent reports those
 //! that are gone. Only such a report drops a copy. A node that is down, or has no agent, drops none.
+//! Likewise, only a bucket's answer that a file does not exist drops a copy there.
+
+use std::time::Duration;
 
 use etcd_operator_api::backup::{BackupReason, Copy};
 use etcd_operator_api::member::{BackupFile, Role};
 use etcd_operator_api::{EtcdBackup, EtcdBackupStatus, EtcdMember, EtcdMemberSpec};
+use etcd_operator_backup::Address;
+use etcd_operator_client::clock;
 use etcd_operator_plan::backup::schedule::Schedule;
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
@@ -14,6 +19,10 @@ use super::{observe, status};
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::members;
+use crate::stores;
+
+/// How long a bucket may hold up the reconcile of its EtcdBackup.
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether the status has changed.
 pub(super) async fn sync(context: &Context, backup: &EtcdBackup, now: Timestamp) -> Result<bool> {
@@ -31,12 +40,29 @@ pub(super) async fn sync(context: &Context, backup: &EtcdBackup, now: Timestamp)
             watch(context, &member, &BackupFile::of(&backup.name_any(), &copy.taken)).await?;
         }
     }
+    for copy in current.newest.iter().filter(|copy| copy.node.is_empty()) {
+        if clock::within(TIMEOUT, is_gone_from_bucket(context, backup, copy)).await == Some(true) {
+            lost.push(copy.clone());
+        }
+    }
     if lost.is_empty() {
         return Ok(false);
     }
     let (remaining, warning) = without(current, &lost);
     status::drop_copies(context, backup, remaining, warning, now).await?;
     Ok(true)
+}
+
+/// A recorder lists its bucket itself, and takes a new snapshot if it lacks one. The spec's
+/// credentials say nothing about a copy in an earlier location.
+async fn is_gone_from_bucket(context: &Context, backup: &EtcdBackup, copy: &Copy) -> bool {
+    let is_recorded = backup.spec.continuous.is_some();
+    let spec = backup.spec.bucket().filter(|bucket| !is_recorded && copy.is_in(&bucket.url()));
+    let Some((spec, (_, file))) = spec.zip(copy.taken.path.rsplit_once('/')) else { return false };
+    let Ok(bucket) = stores::configure(context, &spec).await else { return false };
+    let is_same_store =
+        copy.address.is_empty() || copy.address == Address::from(&bucket).to_string();
+    is_same_store && bucket.lacks_backup(file).await
 }
 
 /// Whether a single backup has lost all its copies. It is not taken again, because a backup of today
@@ -75,8 +101,12 @@ fn without(
     if status.recordings.iter().any(|copy| !copy.windows.is_empty()) {
         return (status, None);
     }
-    let gone = Vec::from_iter(lost.iter().map(|copy| format!("{}:{}", copy.node, copy.taken.path)));
-    let gone = gone.join(", ");
+    status.lost = lost.iter().find(|copy| copy.node.is_empty()).cloned();
+    let place = |copy: &Copy| match copy.node.as_str() {
+        "" => copy.taken.path.clone(),
+        node => format!("{node}:{}", copy.taken.path),
+    };
+    let gone = Vec::from_iter(lost.iter().map(place)).join(", ");
     status.etcd_revision = status.newest.first().map(|copy| copy.taken.revision);
     if !status.newest.is_empty() {
         let nodes = Vec::from_iter(status.newest.iter().map(|copy| copy.node.as_str())).join(", ");

@@ -6,9 +6,11 @@
 
 mod apply;
 mod continuous;
+mod handover;
 mod kubeadm;
 mod lost_copies;
 mod observe;
+mod outcome;
 mod ready;
 mod reconcile;
 mod refusal;

@@ -14,7 +14,7 @@ use etcd_operator_types::{NodeName, Timestamp, url};
 use kube::ResourceExt as _;
 
 use super::kubeadm;
-use super::status::{Failure, Outcome};
+use super::outcome::{Failure, Outcome};
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{MemberExt as _, backups, clusters, list_readable};

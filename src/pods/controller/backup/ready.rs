@@ -1,15 +1,19 @@
 //! The condition Ready of an EtcdBackup, which sums up its status for Flux and `kubectl wait`.
 
+use std::time::Duration;
+
 use etcd_operator_api::backup::{BackupReason, Copy, Recording};
 use etcd_operator_api::condition::{self, Condition, ConditionReason, ConditionType};
 use etcd_operator_api::{EtcdBackup, EtcdBackupStatus};
 use etcd_operator_backup::FailureReason;
+use etcd_operator_backup::handover::{Longest, Unshared};
+use etcd_operator_backup::history::Copies;
 use etcd_operator_plan::backup::schedule::Schedule;
 use etcd_operator_types::Timestamp;
 
 /// What the status says about a backup that is in a bucket in the clear.
 pub(super) const UNENCRYPTED: &str =
-    "not encrypted, so whoever can read the bucket has every Secret (see docs/encryption.md)";
+    "not encrypted, so anyone who can read the bucket has every Secret (see docs/encryption.md)";
 
 /// The reason and the message of the condition.
 struct Cause(String, String);
@@ -24,7 +28,7 @@ impl Cause {
 /// `observedGeneration`.
 pub(super) fn set(status: &mut EtcdBackupStatus, backup: &EtcdBackup, now: Timestamp) {
     // A backup that was suspended on purpose must not hold up a deployment.
-    let obstacle = obstacle(backup, status).filter(|_| !backup.spec.suspend);
+    let obstacle = obstacle(backup, status, now).filter(|_| !backup.spec.suspend);
     let is_ready = obstacle.is_none();
     let Cause(reason, message) = obstacle.unwrap_or_else(|| why_ready(backup, status));
     let ready = Condition {
@@ -39,7 +43,7 @@ pub(super) fn set(status: &mut EtcdBackupStatus, backup: &EtcdBackup, now: Times
     status.observed_generation = backup.metadata.generation;
 }
 
-fn obstacle(backup: &EtcdBackup, status: &EtcdBackupStatus) -> Option<Cause> {
+fn obstacle(backup: &EtcdBackup, status: &EtcdBackupStatus, now: Timestamp) -> Option<Cause> {
     if !status.succeeded && !status.reason.is_empty() {
         return Some(Cause::new(&status.reason, &status.message));
     }
@@ -59,11 +63,23 @@ fn obstacle(backup: &EtcdBackup, status: &EtcdBackupStatus) -> Option<Cause> {
     if let Some(ambiguity) = backup.ambiguity() {
         return Some(Cause::new("AmbiguousBackup", ambiguity));
     }
+    if let Some(unshared) = unshared(backup, status, now) {
+        return Some(Cause::new(BackupReason::FewerCopies, &unshared.message));
+    }
     if let Some(drill) = status.drill.as_ref().filter(|drill| drill.succeeded == Some(false)) {
         return Some(Cause::new("DrillFailed", &drill.message));
     }
     let keys = status.keys.as_ref().filter(|keys| !keys.current && !keys.message.is_empty());
     keys.map(|keys| Cause::new("KeysNotSaved", &keys.message))
+}
+
+/// The history that only one of several recording nodes has.
+fn unshared(backup: &EtcdBackup, status: &EtcdBackupStatus, now: Timestamp) -> Option<Unshared> {
+    let reports = &status.recordings;
+    reports.iter().filter(|copy| !copy.is_former()).nth(1)?;
+    let seconds = backup.spec.continuous.as_ref()?.window_in_second;
+    let window = Duration::from_secs(seconds.unsigned_abs());
+    Longest::of(Copies { reports, window, now })?.unshared()
 }
 
 fn is_recording(copy: &Recording) -> bool {

@@ -11,8 +11,8 @@ use etcd_operator_plan::backup::{drill, run, schedule};
 use etcd_operator_types::Timestamp;
 use kube::ResourceExt as _;
 
+use super::outcome::{Failure, Outcome, Retry};
 use super::source::{Managed, Source};
-use super::status::{Failure, Outcome, Retry};
 use super::{apply, continuous, lost_copies, observe, refusal, status};
 use crate::args::Scope;
 use crate::context::Context;

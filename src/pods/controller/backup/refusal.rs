@@ -34,7 +34,8 @@ pub(super) enum Verdict {
 
 /// Where the EtcdBackup may write without recipients. `cluster_uid` is that of its manifests.
 pub(super) fn permission(context: &Context, backup: &EtcdBackup, cluster_uid: &str) -> Unencrypted {
-    let last = backup.status.as_ref().and_then(|status| status.newest.first());
+    let last =
+        backup.status.as_ref().and_then(|status| status.newest.first().or(status.lost.as_ref()));
     let location = backup.spec.bucket().map(|bucket| bucket.url()).unwrap_or_default();
     match last.filter(|copy| copy.node.is_empty()) {
         _ if backup.spec.unencrypted => Unencrypted::Always,
@@ -104,7 +105,7 @@ pub(super) async fn check(
 fn awaits_run(backup: &EtcdBackup) -> bool {
     let status = backup.status.clone().unwrap_or_default();
     let will_run = match crate::schedule::policy(backup).parse() {
-        Ok(Schedule::Once) => !status.succeeded,
+        Ok(Schedule::Once) => !status.succeeded && !super::lost_copies::is_lost_for_good(backup),
         Ok(_) => true,
         Err(_) => false,
     };

@@ -11,7 +11,7 @@ use etcd_operator_types::ClusterId;
 use kube::ResourceExt as _;
 
 use super::observe;
-use super::status::Failure;
+use super::outcome::Failure;
 use crate::access::Access;
 use crate::args::Scope;
 use crate::context::Context;
