@@ -1,5 +1,6 @@
 //! `boot --print-join-command`, with the real kubeadm and API server.
 
+use etcd_operator_types::names::CLUSTER_LABEL;
 use serde_json::json;
 
 use super::config::{disk_with_kubeadm, kubeadm};
@@ -21,6 +22,8 @@ fn the_printed_join_names_all_members_and_gets_the_certificate_for_etcd() {
     let endpoints = ["https://192.0.2.1:2379", "https://[2001:db8::2]:2379"];
     let status = json!({"pivot": {"bootRemoved": "2026-01-01T00:00:00Z"}, "endpoints": endpoints});
     cluster.set_status("kube-system", "etcd/kube-etcd", &status);
+    let label = format!("kubectl -n kube-system label etcdmember --all {CLUSTER_LABEL}=kube-etcd");
+    cluster.run(&label).ok();
     let relay = json!({"relay": {"endpoint": "https://127.0.0.1:2384"}});
     cluster.set_status("kube-system", "etcdmember/member-cp1", &relay);
     let [ca, certificate, key] = ["ca.crt", "client.crt", "client.key"]
