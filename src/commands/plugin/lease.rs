@@ -13,7 +13,7 @@ use super::error::KubectlError;
 use super::session::Session;
 
 /// The controller renews the Lease every 2 s.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Applies to a Lease without `leaseDurationSeconds`.
 const DEFAULT_LEASE_SECONDS: i32 = 15;
 
@@ -30,16 +30,17 @@ pub(crate) enum Leadership {
     },
 }
 
-/// Returns at once if the Lease was renewed recently. Otherwise it watches the Lease for its
-/// duration, because this machine's clock may be wrong.
+/// Returns at once if the Lease was renewed just now. Otherwise it watches the Lease for its
+/// duration, because the leader may have died, or its clock may be wrong.
 pub(crate) async fn leadership(session: &Session) -> Result<Leadership, KubectlError> {
+    let at_start = api_time(session).await;
     let started = clock::instant();
     let mut first = None;
     loop {
         let Some(lease) = get(session).await? else {
             return Ok(Leadership::Vacant { last_renewal: None });
         };
-        if is_renewed(&lease, first.as_ref(), clock::now()) {
+        if is_renewed(&lease, first.as_ref(), at_start + started.elapsed()) {
             return Ok(Leadership::Held);
         }
         if started.elapsed() > duration(&lease) {
@@ -64,11 +65,23 @@ pub(crate) async fn controller_time(session: &Session) -> Result<Option<Timestam
     Ok(get(session).await?.as_ref().and_then(renew_time))
 }
 
-async fn get(session: &Session) -> Result<Option<Lease>, KubectlError> {
+/// The time on the API server's clock, to the second. This machine's clock may differ from the
+/// cluster's, so it is used only if the response has no date.
+pub(crate) async fn api_time(session: &Session) -> Timestamp {
+    let request = http::Request::get("/version").body(kube::client::Body::empty());
+    let date = async {
+        let response = session.client().send(request.ok()?).await.ok()?;
+        Timestamp::parse_http(response.headers().get(http::header::DATE)?.to_str().ok()?)
+    };
+    date.await.unwrap_or_else(clock::now)
+}
+
+pub(crate) async fn get(session: &Session) -> Result<Option<Lease>, KubectlError> {
     session.api().get_opt(LEASE).await.map_err(|error| session.explain("leases", error))
 }
 
-/// Whether the Lease is held, and is either fresh on this clock or has changed since `first`.
+/// Whether the Lease is held, and is either fresh or has changed since `first`. A dead leader holds
+/// it until it expires, so it is fresh only for two renewals.
 fn is_renewed(lease: &Lease, first: Option<&Lease>, now: Timestamp) -> bool {
     let is_held = lease
         .spec
@@ -76,13 +89,13 @@ fn is_renewed(lease: &Lease, first: Option<&Lease>, now: Timestamp) -> bool {
         .and_then(|spec| spec.holder_identity.as_deref())
         .is_some_and(|holder| !holder.is_empty());
     let is_fresh =
-        renew_time(lease).is_some_and(|at| now.since(at).max(at.since(now)) <= duration(lease));
+        renew_time(lease).is_some_and(|at| now.since(at).max(at.since(now)) <= duration(lease) / 3);
     let has_changed = first
         .is_some_and(|first| first.metadata.resource_version != lease.metadata.resource_version);
     is_held && (is_fresh || has_changed)
 }
 
-fn renew_time(lease: &Lease) -> Option<Timestamp> {
+pub(crate) fn renew_time(lease: &Lease) -> Option<Timestamp> {
     Timestamp::from_jiff(lease.spec.as_ref()?.renew_time.as_ref()?.0)
 }
 
@@ -113,9 +126,9 @@ mod tests {
         let millis = Duration::from_millis;
         let known = lease("a", "1");
         for (what, holder, version, before, now, expected) in [
-            ("just now", "a", "1", None, RENEWED + millis(15_000), true),
-            ("by a clock that is ahead a little", "a", "1", None, RENEWED - millis(15_000), true),
-            ("long ago", "a", "1", None, RENEWED + millis(15_001), false),
+            ("just now", "a", "1", None, RENEWED + millis(5_000), true),
+            ("by a clock that is ahead a little", "a", "1", None, RENEWED - millis(5_000), true),
+            ("not expired yet", "a", "1", None, RENEWED + millis(5_001), false),
             ("long ago, and not since", "a", "1", Some(&known), RENEWED + millis(99_000), false),
             (
                 "by a clock that is far behind",

@@ -20,6 +20,7 @@ mod offsite;
 mod past;
 mod program;
 mod recorders;
+mod report;
 mod restore;
 mod revert;
 mod session;
@@ -70,7 +71,8 @@ enum Verb {
   0  Listed
   1  The request failed or was refused
   2  Invalid usage
-  3  No controller is running to keep the list current")]
+  3  No controller keeps the list current
+  4  The list may be out of date, because the controller's next report is late")]
     Members(members::Members),
     /// Show what fills the database.
     ///

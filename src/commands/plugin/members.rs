@@ -11,6 +11,7 @@ use etcd_operator_types::Timestamp;
 use super::error::KubectlError;
 use super::format::{age, print_json};
 use super::lease::{self, NO_LEADER_ALERT};
+use super::report::{Report, STALE};
 use super::session::Session;
 use super::vacancy::Vacancy;
 use super::verdict::Verdict;
@@ -23,21 +24,29 @@ pub(crate) struct Members {
 
 impl Members {
     pub(crate) async fn run(self, session: &Session) -> Result<Verdict, KubectlError> {
-        let (cluster, leadership) =
-            tokio::try_join!(session.cluster(), lease::leadership(session))?;
-        print_members(&cluster.status.unwrap_or_default().member_states, self.format)?;
-        let Some(vacancy) = Vacancy::investigate(session, leadership).await else {
-            return Ok(Verdict::Healthy);
-        };
-        errln!("{NO_LEADER_ALERT}: {}", vacancy.describe(clock::now()));
-        Ok(Verdict::Unhealthy)
+        let report = Report::of(session, &session.cluster().await?).await?;
+        let status = session.cluster().await?.status.unwrap_or_default();
+        let now = lease::api_time(session).await;
+        print_at(&status.member_states, self.format, now)?;
+        if let Some(vacancy) = Vacancy::investigate(session, report.leadership).await {
+            errln!("{NO_LEADER_ALERT}: {}", vacancy.describe(now));
+            return Ok(Verdict::Unhealthy);
+        }
+        let Some(delay) = report.delay else { return Ok(Verdict::Healthy) };
+        let why = delay.describe(&session.namespace);
+        errln!("{STALE}: the last report is {}: {why}", report.age(now));
+        Ok(delay.verdict())
     }
 }
 
 pub(crate) fn print_members(members: &[MemberState], format: Format) -> Result<(), KubectlError> {
+    print_at(members, format, clock::now())
+}
+
+fn print_at(members: &[MemberState], format: Format, now: Timestamp) -> Result<(), KubectlError> {
     match format.output {
         Output::Json => print_json(&members)?,
-        Output::Table => print(&member_table(members, &BTreeMap::new(), clock::now())),
+        Output::Table => print(&member_table(members, &BTreeMap::new(), now)),
     }
     Ok(())
 }
@@ -72,6 +81,12 @@ pub(crate) fn member_table(
                 // A healthy member gets no duration. It could be wrong, because no controller
                 // records an outage of the whole cluster.
                 (true, _) => "healthy".to_owned(),
+                (false, _) if member.restart_deadline.is_some() => {
+                    format!("restarting for {since}")
+                }
+                (false, why) if member.role == MemberRole::Learner => {
+                    format!("joining for {since}: {why}")
+                }
                 (false, "") => format!("UNHEALTHY for {since}"),
                 (false, why) => format!("UNHEALTHY for {since}: {why}"),
             },

@@ -1,5 +1,6 @@
 //! Finds out why no controller holds the Lease.
 
+use etcd_operator_client::installation::image::MissingImage;
 use etcd_operator_client::installation::pods::{self, CONTROLLERS};
 use etcd_operator_command::output::coarse_duration;
 use etcd_operator_types::Timestamp;
@@ -58,7 +59,11 @@ async fn controllers(session: &Session) -> String {
     match (running.map(Pod::name_any), all.first().map(Pod::name_any)) {
         (Some(pod), _) => format!("A controller is running; see `{kubectl} logs {pod}`"),
         (None, Some(pod)) => {
-            let nodes = pods::unreachable_nodes(&session.client(), all.iter()).await;
+            let client = session.client();
+            let mut nodes = pods::unreachable_nodes(&client, all.iter()).await;
+            if let Some(pod) = all.iter().find(|pod| MissingImage::of(pod).is_some()) {
+                nodes.push(pods::why_not_ready(&client, &session.namespace, pod).await);
+            }
             if nodes.is_empty() {
                 format!("No controller is running; see `{kubectl} describe pod {pod}`")
             } else {

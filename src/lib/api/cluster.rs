@@ -6,6 +6,7 @@ mod encryption;
 mod etcd;
 mod kubeadm;
 mod pod;
+mod reports;
 mod spec;
 mod status;
 
@@ -13,11 +14,12 @@ pub use encryption::BackupEncryption;
 pub use etcd::{Defragment, EtcdPolicy};
 pub use kubeadm::{AdoptedNode, AdoptionStatus, Kubeadm};
 pub use pod::{PodPolicy, Resources};
+pub use reports::Reports;
 pub use spec::{
     CONTROL_PLANE_LABEL, CaRef, DEFAULT_CA_SECRET, DEFAULT_REPOSITORY, DEFAULT_VERSION,
     EtcdCluster, EtcdClusterSpec, SelfHosted, StopBoot, TlsPolicy, default_version,
 };
 pub use status::{
-    API_SERVERS_TRUST, CaStatus, CommandOrder, EtcdClusterStatus, Founding, Intent, MemberRole,
-    MemberState, Members, PivotStatus,
+    API_SERVERS_TRUST, CaStatus, CommandOrder, Deadline, EtcdClusterStatus, Founding, Intent,
+    MemberRole, MemberState, Members, PivotStatus,
 };

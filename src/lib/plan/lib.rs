@@ -25,6 +25,7 @@ mod rules;
 pub mod sources;
 mod step;
 pub mod survivor;
+mod timer;
 
 pub use base::quorum::Tolerance;
 pub use base::{CAUGHT_UP_ENTRIES, overrule};
@@ -45,6 +46,7 @@ pub use rollout::restart::RollOutTimers;
 pub use rules::steps::SIZES;
 pub use rules::{RULES, Rule, Scope, When};
 pub use step::{FAST_REQUEUE, Plan, Removal, RemovalCause, Restart, SLOW_REQUEUE, Step};
+pub use timer::Timer;
 
 #[cfg(test)]
 mod tests;

@@ -4,6 +4,8 @@
 pub const INSTALL: &str = "docs/install.md";
 /// The pivot of a new cluster with kubeadm.
 pub const KUBEADM_PIVOT: &str = "docs/kubeadm-pivot.md";
+/// The drains before a planned shutdown of all nodes.
+pub const SHUT_DOWN: &str = "docs/scaling.md#shut-down-the-whole-cluster";
 /// The permissions that each command needs.
 pub const SECURITY: &str = "docs/security.md";
 /// The way back from data that a power cut has damaged.

@@ -2,12 +2,17 @@
 //! it unchanged for its whole duration, by its own clock, takes it with the resourceVersion it saw.
 //!
 //! This only avoids duplicate work. Two active controllers are safe.
+//!
+//! Each renewal also publishes the [`Reports`], from which a reader knows the age of a status.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use etcd_operator_api::cluster::Reports;
 use etcd_operator_client::clock::{self, Instant};
+use etcd_operator_types::Timestamp;
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::coordination::v1::{Lease, LeaseSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
@@ -21,6 +26,11 @@ use crate::metrics::{Leadership, Metrics};
 
 /// How long the shutdown waits for the Lease to be released.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
+/// A cluster that has not been reported on for this long has probably been deleted.
+const REPORT_KEPT_FOR: Duration = Duration::from_hours(1);
+
+/// When each cluster was last observed for its status.
+type ReportTimes = watch::Sender<BTreeMap<String, Timestamp>>;
 
 /// The timings of the leader election. The defaults are client-go's.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +58,7 @@ impl Default for LeaseTimes {
 pub(crate) struct Claim {
     leadership: watch::Receiver<Leadership>,
     term: Arc<AtomicU64>,
+    reports: ReportTimes,
     aside_until: watch::Sender<Option<Instant>>,
     stop: watch::Sender<bool>,
     done: watch::Receiver<bool>,
@@ -69,6 +80,7 @@ impl Claim {
         let (stop, stop_receiver) = watch::channel(false);
         let (done_sender, done) = watch::channel(false);
         let term = Arc::new(AtomicU64::new(0));
+        let reports = ReportTimes::default();
         let mut elector = Elector {
             api: Api::namespaced(client, namespace),
             holder: holder.to_owned(),
@@ -76,6 +88,7 @@ impl Claim {
             metrics,
             leadership: leadership_sender,
             term: Arc::clone(&term),
+            reports: reports.clone(),
             observed: None,
             last_log: String::new(),
         };
@@ -85,7 +98,7 @@ impl Claim {
             elector.leadership.send_replace(Leadership::Follower);
             done_sender.send_replace(true);
         });
-        Self { leadership, term, aside_until, stop, done, _task: Arc::new(task) }
+        Self { leadership, term, reports, aside_until, stop, done, _task: Arc::new(task) }
     }
 
     pub(crate) fn is_held(&self) -> bool {
@@ -100,6 +113,13 @@ impl Claim {
     /// How often this replica has become the leader.
     pub(crate) fn term(&self) -> u64 {
         self.term.load(Ordering::SeqCst)
+    }
+
+    /// Notes that the stored status of a cluster is what was observed at this time.
+    pub(crate) fn note_report(&self, cluster: String, observed_at: Timestamp) {
+        self.reports.send_modify(|times| {
+            times.insert(cluster, observed_at);
+        });
     }
 
     /// Yields an item whenever this replica becomes the leader, or the election is suspended.
@@ -140,6 +160,7 @@ struct Elector {
     metrics: Metrics,
     leadership: watch::Sender<Leadership>,
     term: Arc<AtomicU64>,
+    reports: ReportTimes,
     observed: Option<Observed>,
     last_log: String,
 }
@@ -221,7 +242,7 @@ impl Elector {
     async fn acquire_or_renew(&mut self) -> kube::Result<Round> {
         let Some(lease) = self.api.get_opt(LEASE).await? else {
             let metadata = ObjectMeta { name: Some(LEASE.into()), ..ObjectMeta::default() };
-            let lease = Lease { metadata, spec: Some(self.spec(None)) };
+            let lease = self.annotated(Lease { metadata, spec: Some(self.spec(None)) });
             self.api.create(&PostParams::default(), &lease).await?;
             return Ok(Round::Won);
         };
@@ -231,12 +252,37 @@ impl Elector {
         if !is_ours && !is_free && !self.is_expired(&lease) {
             return Ok(Round::Lost);
         }
-        let renewed = Lease { spec: Some(self.spec(is_ours.then_some(&spec))), ..lease };
+        // A process that was restarted starts a new term too, because it has observed nothing yet.
+        let is_renewal = is_ours && self.is_leader();
+        if !is_renewal {
+            self.inherit_reports(&lease);
+        }
+        let spec = Some(self.spec(is_renewal.then_some(&spec)));
+        let renewed = self.annotated(Lease { spec, ..lease });
         match self.api.replace(LEASE, &PostParams::default(), &renewed).await {
             Ok(_) => Ok(Round::Won),
             Err(error) if is_conflict(&error) => Ok(Round::Lost),
             Err(error) => Err(error),
         }
+    }
+
+    /// Keeps the ages of the previous leader's reports. They must precede the new term, even if that
+    /// leader's clock is ahead.
+    fn inherit_reports(&self, lease: &Lease) {
+        let previous = Reports::of(lease).unwrap_or_default();
+        let latest = clock::now() - Duration::from_millis(1);
+        let inherited =
+            |cluster: &String| Some((cluster.clone(), previous.time_of(cluster)?.min(latest)));
+        self.reports.send_replace(previous.times.keys().filter_map(inherited).collect());
+    }
+
+    fn annotated(&self, mut lease: Lease) -> Lease {
+        let now = clock::now();
+        self.reports.send_modify(|times| times.retain(|_, at| now.since(*at) < REPORT_KEPT_FOR));
+        let times = self.reports.borrow();
+        let times = times.iter().map(|(cluster, at)| (cluster.clone(), at.to_string())).collect();
+        Reports { holder: self.holder.clone(), times }.annotate(&mut lease);
+        lease
     }
 
     fn is_expired(&mut self, lease: &Lease) -> bool {

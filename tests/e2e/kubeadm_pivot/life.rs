@@ -47,6 +47,7 @@ fn create_three_members(admin: &Admin, nodes: &[Node]) {
         let installed = std::fs::read_to_string(disk(OPERATOR).join("api-server/client.crt"));
         assert_eq!(member["spec"]["certificates"]["apiServer"], installed.unwrap());
     }
+    admin.fixture.until_status(0, &[]);
     let status = admin.fixture.plugin(&["status"], 0, &[]);
     assert!(!status.contains("etcd.local") && !status.contains("does not use its relay"));
 }

@@ -91,7 +91,7 @@ fn three_disks_are_destroyed_and_one_command_brings_the_cluster_back_around_its_
     checks.that("the status describes the new nodes", || {
         until_survival_is(&fixture, "Yes");
         until_certificates_are_watched(&fixture);
-        fixture.plugin(&["status"], 0, &["Survives the loss of all machines: yes"]);
+        fixture.until_status(0, &["Survives the loss of all machines: yes"]);
     });
     checks.that("no key has leaked", || secrets::assert_no_key_has_leaked(&fixture, &bucket));
 }

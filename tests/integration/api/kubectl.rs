@@ -131,11 +131,26 @@ fn a_blocked_cluster_is_explained(admin: &User) {
             && out.contains("CaSecretUnusable in docs/runbooks/reasons.md"),
         "{out}"
     );
+    the_controller_confirms_a_status_without_writing_it(admin);
     let why = ["NoHealthyMember", "has no healthy voting member"];
     admin.expect(&["backup", "early"], 3, &why);
     admin.expect(&["backups"], 0, &why);
     let restore = ["restore", "--node", "cp1", "--path", "/b/x.db.zst", "--may-lose-writes"];
     admin.expect(&restore, 1, &["nothing was changed: c is not Ready", "CaSecretUnusable"]);
+}
+
+fn the_controller_confirms_a_status_without_writing_it(admin: &User) {
+    let shown = || admin.run(&["status", "-o", "json"]).1;
+    let report_after = |before: &Value| {
+        let is_later = |shown: &Value| shown["isStale"] == false && shown["reported"] != *before;
+        let later = || serde_json::from_str(&shown()).ok().filter(is_later);
+        wait_for("a new report", shown, later)["reported"].take()
+    };
+    let get = ["get", "etcd", "c", "-n", NAMESPACE, "-o", "jsonpath={.metadata.resourceVersion}"];
+    let first = report_after(&Value::Null);
+    let version = admin.api.ok(&get, None);
+    report_after(&first);
+    assert_eq!(admin.api.ok(&get, None), version);
 }
 
 fn a_healthy_cluster_is_shown(admin: &User) {

@@ -35,7 +35,7 @@ const LITERALS: [(&str, &[&str]); 2] = [
             "Recovered",
         ],
     ),
-    ("src/commands/plugin", &["RecorderUnknown", "UnderWay"]),
+    ("src/commands/plugin", &["RecorderUnknown", "StatusStale", "UnderWay"]),
 ];
 
 /// The kinds of the steps that are reported as Events.

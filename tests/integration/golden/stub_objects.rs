@@ -128,6 +128,7 @@ pub fn plugin_api(status: Value) -> StubApi {
             Ok(serde_json::from_str(body).unwrap())
         }
         _ if path.starts_with("etcdrestores/") => Err(500),
+        "/api/v1/nodes/cp1" => Ok(json!({"apiVersion": "v1", "kind": "Node", "metadata": {}})),
         "events" => Ok(list(&[])),
         "leases/etcd-operator" => Ok(json!({
             "apiVersion": "coordination.k8s.io/v1",

@@ -14,5 +14,6 @@ mod lost_responses;
 mod proxy;
 mod refused_writes;
 mod restore;
+mod status;
 mod uninstall;
 mod upgrade;

@@ -95,6 +95,8 @@ pub struct Outcome {
     pub times: BTreeMap<Who, Vec<Instant>>,
     /// When the CA's Secret was edited.
     pub ca_edits: Vec<Instant>,
+    /// Each status that the EtcdCluster has had.
+    pub statuses: Vec<serde_json::Value>,
     /// Whether the status says that all API servers use relays.
     pub has_relay_endpoint: bool,
     /// Whether the cluster has the default backup, and its status says so.

@@ -1,14 +1,18 @@
 //! `status`: reads the API objects of a cluster, and prints an overview.
 //!
-//! `observe` gathers all input. `overview` turns that into the verdict, with the warnings of
-//! `notices` and the advice of `hints`. `restorable` says how far the backups reach, and `survival`
-//! whether they would outlive all machines. `screen` renders the text. *Leadership* here is that of
-//! the controllers' Lease, and a *vacancy* means that none holds it.
+//! `observe` gathers all input. `assessment` finds the verdict, and `overview` adds the warnings of
+//! `notices` and `agents`, and the advice of `hints`. `restorable` says how far the backups reach, and
+//! `survival` whether they would outlive all machines. `screen` renders the text. *Leadership* here is
+//! that of the controllers' Lease, and a *vacancy* means that none holds it.
 
+mod agents;
+mod assessment;
 mod hints;
 mod kubeadm;
 mod lag;
+mod nodes;
 mod notices;
+mod observed;
 mod overview;
 mod restorable;
 mod screen;
@@ -26,12 +30,14 @@ use etcd_operator_client::installation::pods;
 use etcd_operator_command::output::{Format, Output, print, printable};
 use kube::ResourceExt as _;
 use kube::api::ListParams;
-use overview::Observed;
+use nodes::Nodes;
+use observed::Observed;
 
 use super::error::KubectlError;
 use super::format::print_json;
 use super::lease::{self, Leadership};
 use super::recorders::{self, Agents};
+use super::report::Report;
 use super::session::{Session, cluster_selector};
 use super::trial_write;
 use super::vacancy::Vacancy;
@@ -97,38 +103,48 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         }
         found => found?,
     };
+    // This may wait for a new leader and its first report, so everything is read after it.
+    let report = Report::of(session, &cluster).await?;
+    let leadership = report.leadership;
+    let cluster = session.cluster().await?;
     let name = cluster.name_any();
     let selector = cluster_selector(&name);
     let all = ListParams::default();
-    let (members, mut backups, leadership) =
-        tokio::try_join!(session.list(&selector), session.list(&all), lease::leadership(session))?;
+    let (members, mut backups) = tokio::try_join!(session.list(&selector), session.list(&all))?;
     let lags = match leadership {
         Leadership::Held => lag::lags(session, &name).await,
         Leadership::Vacant { .. } => BTreeMap::new(),
     };
-    let (agents, pod_problems, no_default_backup, vacancy, kubeadm_etcd) = tokio::join!(
+    let (agents, pod_problems, no_default_backup, vacancy, kubeadm_etcd, nodes) = tokio::join!(
         Agents::list(session),
         pods::problems(&client, namespace, &name),
         default_backup::why_missing(&client, &cluster),
         Vacancy::investigate(session, leadership),
         KubeadmEtcd::read(&client),
+        Nodes::read(&client, &cluster, &members),
     );
-    let nodes_without_member = hints::nodes_without_member(&client, &cluster, &members).await;
-    let now = clock::now();
+    let (agent_pod_causes, undrained_nodes, now) = tokio::join!(
+        agents::pod_causes(session, &agents),
+        hints::undrained_nodes(session, &name, &nodes),
+        lease::api_time(session),
+    );
     crate::stranded::mark_stranded_copies(&mut backups, &cluster, now);
     recorders::mark_doubtful_copies(&mut backups, &agents, leadership, now);
     let mut observed = Observed {
         cluster,
         members,
         backups,
+        report,
         vacancy,
         refused_write: None,
         lags,
         agents,
+        agent_pod_causes,
         pod_problems,
         no_default_backup,
         kubeadm_etcd,
-        nodes_without_member,
+        nodes,
+        undrained_nodes,
         now,
     };
     // A controller whose writes a webhook refuses cannot say so in a status. A dry run finds that

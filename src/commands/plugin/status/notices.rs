@@ -19,6 +19,8 @@ use etcd_operator_types::{EtcdVersion, Timestamp};
 use kube::ResourceExt as _;
 use serde::Serialize;
 
+use super::agents::Silent;
+
 /// The expiry of one of a node's certificates.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Certificate {
@@ -74,10 +76,15 @@ pub(super) fn pod(message: String) -> Notice {
     Notice { subject: "operator".into(), reason: String::new(), message }
 }
 
-pub(super) fn no_agent(member: &EtcdMember) -> Notice {
-    let message = "is not running, so the operator can neither back up nor repair this member";
+/// The cause is left out if the verdict has it.
+pub(super) fn no_agent(Silent { node, cause }: &Silent<'_>, verdict_message: &str) -> Notice {
+    let mut message =
+        "is not running, so the operator can neither back up nor repair this member".to_owned();
+    if !verdict_message.contains(cause) {
+        message = format!("{message}: {cause}");
+    }
     let reason = BackupReason::AgentSilent.to_string();
-    Notice { reason, ..Notice::on_node("agent", member, message.into()) }
+    Notice { subject: format!("agent on {node}"), reason, message }
 }
 
 pub(super) fn agents_unknown(why: &str) -> Notice {
@@ -241,6 +248,20 @@ pub(super) fn failed_backup(backup: &EtcdBackup) -> Option<Notice> {
         subject: format!("EtcdBackup {}", backup.name_any()),
         reason: reason.clone(),
         message: message.clone(),
+    })
+}
+
+/// Reports a history that only one node has, and that no other can copy.
+pub(super) fn unshared_history(
+    backup: &EtcdBackup,
+    cluster: &EtcdCluster,
+    now: Timestamp,
+) -> Option<Notice> {
+    let unshared = crate::stranded::unshared(backup, cluster, now)?;
+    (!unshared.is_on_its_way).then(|| Notice {
+        subject: format!("EtcdBackup {}", backup.name_any()),
+        reason: BackupReason::FewerCopies.to_string(),
+        message: unshared.message,
     })
 }
 

@@ -1,54 +1,31 @@
 //! Summarizes the API objects of an etcd cluster. It does no IO.
-//!
-//! The verdict is the first of these that applies: no controller leads, the cluster is blocked, it is
-//! degraded, a change is in progress, an agent is missing, or it is healthy. All else is a warning.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use etcd_operator_api::backup::BackupReason;
+use etcd_operator_api::EtcdBackup;
 use etcd_operator_api::backup::Copy;
 use etcd_operator_api::cluster::{EtcdClusterStatus, MemberRole, MemberState, PivotStatus};
-use etcd_operator_api::condition::{Condition, ConditionReason, ConditionType, is_true};
+use etcd_operator_api::condition::{Condition, ConditionType, is_true};
 use etcd_operator_api::member::{EtcdMember, Role};
-use etcd_operator_api::{EtcdBackup, EtcdCluster};
 use etcd_operator_client::installation::kubeadm::KubeadmEtcd;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_pki as pki;
-use etcd_operator_types::{ClusterPhase, HoldReason, PivotPhase, Timestamp, quorum_of};
-use k8s_openapi::api::core::v1::Node;
+use etcd_operator_types::{DefaultBackupPhase, PivotPhase, Timestamp, quorum_of};
 use kube::ResourceExt as _;
 use serde::Serialize;
 
-use super::hints;
+use super::assessment::{Assessment, has_finished_with_boot_etcd};
 use super::kubeadm::not_adopted;
 use super::notices::{self, Certificate, Notice};
+use super::observed::Observed;
 use super::restorable::Restorable;
 use super::survival::{Evidence, Survival};
-use crate::lease::NO_LEADER_ALERT;
 use crate::recorders::{Agent, Agents};
-use crate::vacancy::Vacancy;
 use crate::verdict::Verdict;
 
-/// What was read from the API.
-pub(super) struct Observed {
-    pub(super) cluster: EtcdCluster,
-    pub(super) members: Vec<EtcdMember>,
-    pub(super) backups: Vec<EtcdBackup>,
-    /// Why no controller leads.
-    pub(super) vacancy: Option<Vacancy>,
-    /// Why admission refuses the objects that the controller writes.
-    pub(super) refused_write: Option<String>,
-    pub(super) lags: BTreeMap<String, u64>,
-    pub(super) agents: Agents,
-    /// Why pods of the operator are missing or Pending.
-    pub(super) pod_problems: Vec<String>,
-    /// Why the default backup was not created.
-    pub(super) no_default_backup: Option<String>,
-    pub(super) kubeadm_etcd: Option<KubeadmEtcd>,
-    /// The Nodes that might take a member. They are read only if a hint depends on them.
-    pub(super) nodes_without_member: Vec<Node>,
-    pub(super) now: Timestamp,
-}
+/// How long a new continuous backup may take to report its first snapshot.
+const FIRST_SNAPSHOT_TIME: Duration = Duration::from_secs(120);
 
 /// An etcd cluster, as `-o json` prints it. Fields may be added, but not renamed.
 #[derive(Clone, Debug, Serialize)]
@@ -64,6 +41,12 @@ pub(super) struct Overview {
     pub(super) message: String,
     /// What the operator is doing about it, if that differs from the message.
     pub(super) step: String,
+    /// The timer that ends the current wait.
+    pub(super) deadline: Option<TimeLeft>,
+    /// When a controller has last confirmed the cluster's status, in RFC 3339.
+    pub(super) reported: Option<String>,
+    /// Whether what the controller has reported may be out of date.
+    pub(super) is_stale: bool,
     /// The desired number of members.
     pub(super) size: i32,
     /// Voters that are ready.
@@ -95,6 +78,16 @@ pub(super) struct Overview {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct TimeLeft {
+    /// RFC 3339.
+    pub(super) time: String,
+    pub(super) seconds_left: u64,
+    /// What the operator does then.
+    pub(super) next: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(super) struct Pivot {
     pub(super) phase: String,
     /// RFC 3339.
@@ -111,23 +104,10 @@ pub(super) struct Backup {
     pub(super) copies: Vec<Copy>,
 }
 
-/// A verdict with its explanation.
-struct Assessment {
-    verdict: Verdict,
-    reason: String,
-    message: String,
-}
-
-impl Assessment {
-    fn new(verdict: Verdict, reason: &str, message: &str) -> Self {
-        Self { verdict, reason: reason.to_owned(), message: message.to_owned() }
-    }
-}
-
 impl Observed {
     pub(super) fn overview(&self) -> Overview {
         let spec = &self.cluster.spec;
-        let status = self.cluster.status.clone().unwrap_or_default();
+        let status = self.status();
         let Assessment { verdict, reason, message } = self.verdict(&status);
         let certificates = self.certificates();
         let notices = self.notices(&status, &message, &certificates);
@@ -138,8 +118,10 @@ impl Observed {
         } else {
             status.current_version.clone()
         };
-        let hint =
-            hints::scale_out(&self.cluster, &self.nodes_without_member, &self.agents, self.now);
+        let deadline = status.deadline.filter(|_| self.report.is_current()).map(|deadline| {
+            let left = Timestamp::parse(&deadline.time).unwrap_or_default().since(self.now);
+            TimeLeft { time: deadline.time, seconds_left: left.as_secs(), next: deadline.next }
+        });
         Overview {
             namespace: self.cluster.namespace().unwrap_or_default(),
             cluster: self.cluster.name_any(),
@@ -151,6 +133,9 @@ impl Observed {
                 String::new()
             },
             message,
+            deadline,
+            reported: self.report.time.map(|time| time.to_string()),
+            is_stale: !self.report.is_current(),
             size: spec.size,
             ready: status.size,
             tolerance: tolerance(&status.member_states),
@@ -165,8 +150,29 @@ impl Observed {
             survival: self.survival(),
             certificates,
             notices,
-            hints: hint.filter(|_| verdict == Verdict::Healthy).into_iter().collect(),
+            hints: self.hints(verdict),
         }
+    }
+
+    /// The status, in which a member whose Node was deleted is not healthy, unless the controller
+    /// has seen it respond since. That controller would no longer report Ready.
+    fn status(&self) -> EtcdClusterStatus {
+        let mut status = self.cluster.status.clone().unwrap_or_default();
+        if self.report.is_current() && !is_true(&status.conditions, ConditionType::Ready) {
+            return status;
+        }
+        let deleted = self.members.iter().filter(|member| self.nodes.is_deleted(member));
+        let deleted = Vec::from_iter(deleted.map(|member| &member.spec.node_name));
+        for member in &mut status.member_states {
+            if member.healthy && member.role == MemberRole::Voter && deleted.contains(&&member.node)
+            {
+                member.healthy = false;
+                member.message = "its Node was deleted, and its agent is silent".into();
+                member.last_transition_time = self.report.time.unwrap_or(self.now).to_string();
+                status.size -= 1;
+            }
+        }
+        status
     }
 
     /// The warnings, in the order in which they are shown. They do not repeat the verdict's message.
@@ -179,8 +185,13 @@ impl Observed {
         let mode = Mode::of_spec(&self.cluster.spec);
         let mut all = notices::conditions(status, verdict_message);
         all.extend(self.refused_write.clone().map(notices::refused_write));
-        all.extend(self.pod_problems.iter().cloned().map(notices::pod));
-        all.extend(self.members_without_agent().map(notices::no_agent));
+        let silent = Vec::from_iter(self.silent_agents());
+        let is_news = |problem: &&String| {
+            !verdict_message.contains(*problem)
+                && !silent.iter().any(|agent| agent.cause.contains(*problem))
+        };
+        all.extend(self.pod_problems.iter().filter(is_news).cloned().map(notices::pod));
+        all.extend(silent.iter().map(|agent| notices::no_agent(agent, verdict_message)));
         if let Agents(Err(why)) = &self.agents {
             all.push(notices::agents_unknown(why));
         }
@@ -194,14 +205,29 @@ impl Observed {
             all.push(notices::local_etcd());
         }
         let can_back_up = not_adopted(status).is_none();
-        if can_back_up && self.restorable().is_none() {
+        if can_back_up && self.restorable().is_none() && !self.awaits_first_backup(status) {
             all.push(notices::no_backup());
         }
         all.extend(self.own_backups().filter_map(notices::failed_backup));
+        let unshared = |backup| notices::unshared_history(backup, &self.cluster, self.now);
+        all.extend(self.own_backups().filter_map(unshared));
         all.extend(self.own_backups().filter_map(notices::ambiguous_backup));
         all.extend(self.own_backups().filter_map(notices::failed_keys));
         all.extend(self.own_backups().filter_map(notices::failed_drill));
         all
+    }
+
+    /// Whether the operator is about to store a backup without further ado, as just after a pivot.
+    fn awaits_first_backup(&self, status: &EtcdClusterStatus) -> bool {
+        let is_starting = |backup: &EtcdBackup| {
+            let created = backup.creation_timestamp().and_then(|time| Timestamp::from_jiff(time.0));
+            backup.spec.continuous.is_some()
+                && !backup.spec.suspend
+                && created.is_some_and(|created| self.now.since(created) < FIRST_SNAPSHOT_TIME)
+        };
+        let is_planned = status.default_backup() == Some(DefaultBackupPhase::Pending)
+            && self.no_default_backup.is_none();
+        is_planned || self.own_backups().any(is_starting)
     }
 
     fn survival(&self) -> Survival {
@@ -216,115 +242,6 @@ impl Observed {
             now: self.now,
         };
         evidence.survival()
-    }
-
-    /// The verdict, with its reason and message. A status that no controller maintains counts as
-    /// unhealthy.
-    fn verdict(&self, status: &EtcdClusterStatus) -> Assessment {
-        let as_reported = |verdict| Assessment::new(verdict, &status.reason, &status.message);
-        if status.reason == <&str>::from(ConditionReason::WrongNamespace) {
-            return as_reported(Verdict::Unhealthy);
-        }
-        if let Some(vacancy) = &self.vacancy {
-            return Assessment::new(
-                Verdict::Unhealthy,
-                NO_LEADER_ALERT,
-                &vacancy.describe(self.now),
-            );
-        }
-        if status.reason.parse::<HoldReason>().is_ok() {
-            return as_reported(Verdict::Unhealthy);
-        }
-        let condition = |kind: ConditionType| {
-            status.conditions.iter().find(|condition| condition.type_ == <&str>::from(kind))
-        };
-        let degraded =
-            condition(ConditionType::Degraded).filter(|degraded| degraded.status != "False");
-        // While the cluster is being created, etcd need not be available yet.
-        let is_running = status.phase() == Some(ClusterPhase::Running);
-        let unavailable = condition(ConditionType::Available)
-            .filter(|available| is_running && available.status != "True");
-        if let Some(fault) = degraded.or(unavailable) {
-            return Assessment::new(Verdict::Unhealthy, &fault.reason, &fault.message);
-        }
-        if self.cluster.metadata.generation.unwrap_or(0) > status.observed_generation {
-            let message =
-                "the controller has not reconciled the latest change to the EtcdCluster yet";
-            return Assessment::new(
-                Verdict::Progressing,
-                &ConditionReason::NotYet.to_string(),
-                message,
-            );
-        }
-        if let Some(message) = not_adopted(status)
-            && status.message.is_empty()
-            && is_true(&status.conditions, ConditionType::Available)
-        {
-            return Assessment::new(Verdict::Healthy, "", message);
-        }
-        let is_settled = status.message.is_empty()
-            && status.pivot.as_ref().is_some_and(has_finished_with_boot_etcd);
-        match condition(ConditionType::Ready) {
-            Some(ready) if ready.status == "True" || is_settled => {
-                let unrecorded =
-                    self.own_backups().find_map(|backup| self.without_recorder(backup));
-                let fault = self.without_agent().or(unrecorded);
-                fault.unwrap_or(Assessment::new(Verdict::Healthy, "", ""))
-            }
-            Some(_) | None => as_reported(Verdict::Progressing),
-        }
-    }
-
-    /// The members whose Node exists, and runs no agent. The controller reports a deleted Node.
-    fn members_without_agent(&self) -> impl Iterator<Item = &EtcdMember> {
-        self.members.iter().filter(|member| {
-            member.spec.role == Role::Member
-                && !member.spec.node_gone
-                && self.agents.on(&member.spec.node_name, self.now) == Agent::Down
-        })
-    }
-
-    /// The verdict if a member has no agent, which would renew its certificates and repair it.
-    fn without_agent(&self) -> Option<Assessment> {
-        let nodes = self.members_without_agent().map(|member| member.spec.node_name.as_str());
-        let nodes = Vec::from_iter(nodes);
-        let message = format!(
-            "etcd is healthy, but no agent is running on {} (kubectl -n {} get pods -o wide -l \
-             app.kubernetes.io/component=agent)",
-            nodes.join(" or "),
-            self.cluster.namespace().unwrap_or_default()
-        );
-        let reason = BackupReason::AgentSilent.to_string();
-        (!nodes.is_empty()).then_some(Assessment { verdict: Verdict::Unhealthy, reason, message })
-    }
-
-    /// The verdict if no node that should record this backup runs an agent. A backup's own failures
-    /// are only warnings, but here a part of the operator is down, and nothing else reports that.
-    fn without_recorder(&self, backup: &EtcdBackup) -> Option<Assessment> {
-        let name = backup.name_any();
-        let specs = self.members.iter().map(|member| &member.spec);
-        let recording =
-            specs.filter(|spec| spec.recordings.iter().any(|recording| recording.name == name));
-        let nodes = Vec::from_iter(recording.map(|spec| spec.node_name.as_str()));
-        let mut verdict = Verdict::Unhealthy;
-        for node in &nodes {
-            match self.agents.on(node, self.now) {
-                Agent::Running | Agent::Unknown(_) => return None,
-                Agent::Starting => verdict = Verdict::Progressing,
-                Agent::Down => {}
-            }
-        }
-        let message = format!(
-            "etcd is healthy, but EtcdBackup {name} is not being recorded, because no agent is \
-             running on {} (kubectl -n {} get pods -o wide -l app.kubernetes.io/component=agent)",
-            nodes.join(" or "),
-            self.cluster.namespace().unwrap_or_default()
-        );
-        (!nodes.is_empty()).then(|| Assessment {
-            verdict,
-            reason: BackupReason::AgentSilent.to_string(),
-            message,
-        })
     }
 
     fn certificates(&self) -> Vec<Certificate> {
@@ -366,10 +283,6 @@ impl Observed {
             self.own_backups().filter_map(|backup| Restorable::of_recordings(backup, self.now));
         Restorable::latest(snapshot.into_iter().chain(recorded))
     }
-
-    fn own_backups(&self) -> impl Iterator<Item = &EtcdBackup> {
-        self.backups.iter().filter(|backup| backup.spec.cluster_name == self.cluster.name_any())
-    }
 }
 
 /// The backups in a member's status. They include those that the operator takes before its own
@@ -392,15 +305,6 @@ fn tolerance(members: &[MemberState]) -> Option<i64> {
     let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
     let healthy = voters.iter().filter(|member| member.healthy).count();
     (!voters.is_empty()).then(|| count(healthy) - count(quorum_of(voters.len())))
-}
-
-/// Whether the pivot (the move from the hand-started *boot etcd* to the operator's members) has
-/// gone as far as the spec asks, with boot etcd still a member.
-fn has_finished_with_boot_etcd(pivot: &PivotStatus) -> bool {
-    matches!(
-        pivot.phase(),
-        Some(PivotPhase::BootKept | PivotPhase::PreflightPassed | PivotPhase::Aborted)
-    )
 }
 
 /// A phase that only a newer release knows counts as in progress.

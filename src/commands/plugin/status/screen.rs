@@ -5,7 +5,7 @@ use etcd_operator_command::output::coarse_duration;
 use etcd_operator_types::Timestamp;
 
 use super::notices::Notice;
-use super::overview::Overview;
+use super::overview::{Overview, TimeLeft};
 use crate::format::age;
 use crate::lease::NO_LEADER_ALERT;
 use crate::members::member_table;
@@ -41,6 +41,15 @@ fn counts(overview: &Overview, now: Timestamp) -> String {
             )
         }
         None => format!("{} members desired; no status reported yet\n", overview.size),
+    };
+    let members = match (overview.is_stale, &overview.reported) {
+        (true, Some(time)) => {
+            format!("The last report is {} old, and may be out of date:\n{members}", age(time, now))
+        }
+        (true, None) if overview.tolerance.is_some() => {
+            format!("The last report may be out of date:\n{members}")
+        }
+        _ => members,
     };
     match &overview.pivot {
         Some(pivot) => {
@@ -97,19 +106,28 @@ fn headline(overview: &Overview) -> String {
     } else {
         format!("  In progress: {}\n", overview.step)
     };
+    let left = overview.deadline.as_ref().map(time_left).unwrap_or_default();
     match overview.verdict {
         Verdict::Healthy if overview.notices.is_empty() => format!("{name}: Healthy\n{why}"),
         Verdict::Healthy => format!("{name}: Healthy, with warnings\n{why}"),
-        Verdict::Progressing => format!("{name}: Progressing\n{why}"),
+        Verdict::Progressing => format!("{name}: Progressing\n{why}{left}"),
         Verdict::Unhealthy => {
             let runbook = if overview.reason == NO_LEADER_ALERT {
                 links::alert(NO_LEADER_ALERT)
             } else {
                 links::reason(&overview.reason)
             };
-            format!("{name}: UNHEALTHY\n{why}{step}  See {runbook}\n")
+            format!("{name}: UNHEALTHY\n{why}{step}{left}  See {runbook}\n")
         }
     }
+}
+
+fn time_left(TimeLeft { seconds_left, next, .. }: &TimeLeft) -> String {
+    let left = match (seconds_left / 60, seconds_left % 60) {
+        (0, seconds) => format!("{seconds}s"),
+        (minutes, seconds) => format!("{minutes}m{seconds:02}s"),
+    };
+    format!("  {left} left, then: {next}\n")
 }
 
 fn versions(overview: &Overview) -> String {

@@ -29,6 +29,9 @@ pub struct EtcdClusterStatus {
     /// take, if any.
     #[serde(default)]
     pub message: String,
+    /// The timer that ends the current wait, if one is running.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deadline: Option<Deadline>,
     /// Number of ready voting members.
     #[serde(default)]
     pub size: i32,
@@ -104,6 +107,15 @@ pub struct EtcdClusterStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(extend("x-kubernetes-list-type" = "map", "x-kubernetes-list-map-keys" = ["type"]))]
     pub conditions: Vec<Condition>,
+}
+
+/// The end of a wait that has a timer.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct Deadline {
+    /// Time at which the timer runs out, in RFC 3339 format. The wait may end sooner.
+    pub time: String,
+    /// Human-readable description of what the operator does then.
+    pub next: String,
 }
 
 /// The annotation of an EtcdCluster with the ID of a new CA. It confirms that the API servers whose
@@ -202,6 +214,10 @@ pub struct MemberState {
     /// Human-readable reason why the member is unhealthy.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
+    /// Time at which the member's restart is overdue, in RFC 3339 format. Set only while the member
+    /// is down because the operator restarts it, which is no fault until then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restart_deadline: Option<String>,
     /// Whether the member is the leader.
     #[serde(default)]
     pub leader: bool,

@@ -48,8 +48,9 @@ pub async fn problems(client: &Client, namespace: &str, cluster: &str) -> Vec<St
     }
     let pods = pods.iter().flatten().filter(|pod| serves(*pod, cluster));
     problems.extend(unreachable_nodes(client, pods.clone()).await);
-    let pods = pods.filter(|pod| is_pending(pod));
-    problems.extend(pods.clone().filter_map(|pod| pending(pod, clock::now())));
+    let pending_pods = pods.clone().filter(|pod| is_pending(pod));
+    problems.extend(pending_pods.filter_map(|pod| pending(pod, clock::now())));
+    // After a reboot, a pod whose image was pruned keeps the phase Running.
     for missing in pods.filter_map(MissingImage::of) {
         let node = Api::<Node>::all(client.clone()).get(missing.node).await.ok();
         let advice = missing.advice(node.as_ref());
@@ -92,13 +93,18 @@ pub async fn unreachable_nodes(client: &Client, pods: impl Iterator<Item = &Pod>
     let mut messages = Vec::new();
     for name in names {
         if nodes.get(name).await.is_ok_and(|node| is_unreachable(&node)) {
-            messages.push(format!(
-                "Node {name} is NotReady, because its kubelet does not report; if that machine is \
-                 up, run `etcd-operator doctor` on it"
-            ));
+            messages.push(unreachable(name));
         }
     }
     messages
+}
+
+/// The message for a Node that [`is_unreachable`].
+pub fn unreachable(name: &str) -> String {
+    format!(
+        "Node {name} is NotReady, because its kubelet does not report; if that machine is up, run \
+         `etcd-operator doctor` on it"
+    )
 }
 
 /// Whether a node's kubelet no longer reports. Ready=False does not count: a node without CNI
@@ -113,6 +119,11 @@ pub fn is_unreachable(node: &Node) -> bool {
 pub async fn why_not_ready(client: &Client, namespace: &str, pod: &Pod) -> String {
     if pod.metadata.deletion_timestamp.is_some() {
         return "terminating".into();
+    }
+    // This comes first, because after a reboot the container has also exited.
+    if let Some(missing) = MissingImage::of(pod) {
+        let node = Api::<Node>::all(client.clone()).get(missing.node).await.ok();
+        return missing.advice(node.as_ref());
     }
     let container =
         pod.status.iter().flat_map(|status| status.container_statuses.iter().flatten()).next();

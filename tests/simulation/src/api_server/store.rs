@@ -116,6 +116,13 @@ impl Store {
             .collect()
     }
 
+    /// Each status that an EtcdCluster has had.
+    pub(crate) fn statuses(&self) -> Vec<Value> {
+        let objects = self.objects();
+        let clusters = objects.history.iter().filter(|(_, _, key, _)| key.0 == "etcdclusters");
+        clusters.map(|(_, _, _, cluster)| cluster["status"].clone()).collect()
+    }
+
     /// How many changes there were to objects other than Leases.
     pub(crate) fn changes(&self) -> usize {
         self.objects().history.iter().filter(|(_, _, key, _)| key.0 != "leases").count()

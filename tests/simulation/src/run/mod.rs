@@ -231,6 +231,7 @@ impl<'a> Simulation<'a> {
             has_default_backup: backup["spec"]["clusterName"] == CLUSTER
                 && self.cluster()["status"]["defaultBackup"] == "Created",
             events: self.store.notes(),
+            statuses: self.store.statuses(),
             members: world.raft.config.iter().map(|m| m.name.clone()).collect(),
             log: self.log(&world),
             ..outcome

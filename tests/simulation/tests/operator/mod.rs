@@ -13,6 +13,7 @@ mod keeper_upgrade;
 mod pivot;
 mod relays;
 mod standalone;
+mod status;
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;

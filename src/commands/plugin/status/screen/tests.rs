@@ -1,5 +1,6 @@
 //! Tests of whole screens. This file builds the objects of a healthy cluster, which each test changes.
 
+mod currency;
 mod layout;
 mod scaling;
 mod verdicts;
@@ -8,13 +9,17 @@ mod warnings;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use k8s_openapi::api::core::v1::Node;
+use kube::ResourceExt as _;
 use serde_json::{Value, json};
 
 use super::*;
 use crate::lease::Leadership;
 use crate::recorders::Agents;
 use crate::recorders::tests::agent;
-use crate::status::overview::Observed;
+use crate::report::Report;
+use crate::status::nodes::Nodes;
+use crate::status::observed::Observed;
 use crate::vacancy::Vacancy;
 
 /// 2026-01-01.
@@ -160,7 +165,10 @@ fn observed(
         pod_problems: Vec::new(),
         no_default_backup: None,
         kubeadm_etcd: None,
-        nodes_without_member: Vec::new(),
+        nodes: Nodes::default(),
+        undrained_nodes: Vec::new(),
+        agent_pod_causes: BTreeMap::new(),
+        report: Report { leadership, time: None, delay: None },
         cluster: serde_json::from_value(cluster(status)).unwrap(),
         members: members
             .into_iter()
@@ -187,4 +195,15 @@ fn changed(mut status: Value, changes: Value) -> Value {
         status[field] = value.clone();
     }
     status
+}
+
+fn nodes(all: Value) -> Nodes {
+    let all: Vec<Node> = serde_json::from_value(all).unwrap();
+    Nodes(all.into_iter().map(|node| (node.name_any(), Some(node))).collect())
+}
+
+#[track_caller]
+fn assert_shows(observed: &Observed, expected: &[&str]) {
+    let text = screen(&observed.overview(), NOW);
+    assert!(expected.iter().all(|part| text.contains(part)), "{text}");
 }

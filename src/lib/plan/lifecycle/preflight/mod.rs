@@ -16,7 +16,7 @@ use crate::{HoldReason, Persistence, Preflight};
 /// certificate is valid from a day before it was signed.
 const CLOCK_SKEW: Duration = Duration::from_secs(10);
 /// How long an agent may take before it is reported as silent.
-const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const AGENT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How soon failed checks are repeated, because their cause may have been fixed.
 const REPEAT_AFTER: Duration = Duration::from_secs(30);
 

@@ -206,7 +206,8 @@ fn missing(member: &EtcdMember, status: &KubeadmStatus) -> Option<String> {
     })
 }
 
-fn requested_at(member: &EtcdMember) -> Option<Timestamp> {
+/// When the takeover or the release of a member was requested.
+pub(crate) fn requested_at(member: &EtcdMember) -> Option<Timestamp> {
     let order = member.seated_order()?;
     let adopted = order.adopt.as_ref().and_then(|request| Request::Adopt.issued_at(&request.id));
     adopted.or_else(|| Request::Release.issued_at(&order.release.as_ref()?.id))

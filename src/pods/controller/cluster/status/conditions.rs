@@ -13,7 +13,7 @@ use etcd_operator_types::{KeeperPhase, PivotPhase, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 
 use super::kubeadm;
-use super::messages::{agent_problem, unhealthy_voters};
+use super::messages::{agent_problem, failed_voters};
 use crate::cluster::observe::{maintenance, rollout};
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
@@ -126,7 +126,7 @@ fn record_health(
         || removed.is_some_and(|pivot| pivot.phase() == Some(PivotPhase::Complete));
     // During a pivot, members are expected to come and go.
     let unhealthy =
-        if is_complete { unhealthy_voters(view, observed).join("; ") } else { String::new() };
+        if is_complete { failed_voters(view, observed).join("; ") } else { String::new() };
     match plan {
         Plan::Hold { .. } => conditions.set(Type::Degraded, true, reason, message),
         _ if unhealthy.is_empty() => conditions.set(Type::Degraded, false, Reason::AsExpected, ""),

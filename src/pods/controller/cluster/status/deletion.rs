@@ -19,6 +19,7 @@ pub(crate) async fn write(context: &Context, view: &View, message: &str) -> Resu
     let generation = view.cluster.metadata.generation.unwrap_or(0);
     (status.reason, status.message, status.observed_generation) =
         (REASON.into(), message.into(), generation);
+    status.deadline = None;
     let mut conditions = Conditions { all: &mut status.conditions, now: view.now, generation };
     conditions.set(ConditionType::Ready, false, REASON, message);
     conditions.set(ConditionType::Available, false, REASON, message);

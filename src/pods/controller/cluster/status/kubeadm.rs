@@ -3,7 +3,7 @@
 use etcd_operator_api::cluster::{AdoptedNode, AdoptionStatus};
 use etcd_operator_api::condition::{ConditionReason, ConditionType};
 use etcd_operator_plan::{AdoptionState, KubeadmNode, Observed, Plan, kubeadm};
-use etcd_operator_types::AdoptionPhase;
+use etcd_operator_types::{AdoptionPhase, NodeName};
 
 use super::conditions::Conditions;
 use crate::cluster::observe;
@@ -96,4 +96,10 @@ pub(super) fn in_transition(node: &KubeadmNode) -> Option<String> {
         AdoptionState::Releasing => Some("starting kubeadm's pod".into()),
         _ => None,
     }
+}
+
+/// Whether a node's member is being taken over from kubeadm's pod, or given back to it.
+pub(super) fn is_changing_hands(observed: &Observed, name: &NodeName) -> bool {
+    let mut nodes = observed.kubeadm.iter().flat_map(|kubeadm| &kubeadm.nodes);
+    nodes.any(|node| node.name == *name && in_transition(node).is_some())
 }

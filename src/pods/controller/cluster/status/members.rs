@@ -4,7 +4,7 @@ use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::{MemberRole, MemberState, Members};
 use etcd_operator_plan::Observed;
 
-use super::kubeadm;
+use super::{kubeadm, restarts};
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
 use crate::state::Listed;
@@ -65,6 +65,7 @@ fn state(view: &View, observed: &Observed, member: &Listed) -> MemberState {
     MemberState {
         name: member.name.clone(),
         message: why_unhealthy(view, &node, member),
+        restart_deadline: restarts::deadline(view, observed, member).map(|at| at.to_string()),
         leader: member.is_leader(),
         version: member.status.as_ref().map(|status| status.version.clone()).unwrap_or_default(),
         db_size_mib: member.status.as_ref().map(|status| status.db_size >> 20),

@@ -5,6 +5,7 @@ use etcd_operator_plan::{
 };
 use etcd_operator_types::{MemberId, NodeName, Timestamp};
 
+use super::restarts;
 use crate::cluster::view::View;
 use crate::state::Listed;
 
@@ -183,21 +184,29 @@ pub(super) fn agent_problem(seat: &Seat) -> String {
 
 /// The voters that do not respond or that report an error.
 pub(super) fn unhealthy_voters(view: &View, observed: &Observed) -> Vec<String> {
-    let describe = |member: &Listed| {
-        let problem = match &member.status {
-            // It may still vote, as with a NOSPACE alarm or another member's, but it needs
-            // attention.
-            Some(status) if !status.errors.is_empty() => {
-                format!("reports: {}", status.errors.join(", "))
-            }
-            Some(status) if status.is_healthy() => return None,
-            Some(_) => "has no leader".into(),
-            None if observed.space.may_be_defragmenting(member.id, view.now) => {
-                "does not respond: its database is being defragmented".into()
-            }
-            None => "does not respond".into(),
-        };
-        Some(format!("{} {problem}", member.display_name()))
+    view.listed().iter().filter_map(|member| unhealthy_voter(view, observed, member)).collect()
+}
+
+/// The same without those that the operator is restarting.
+pub(super) fn failed_voters(view: &View, observed: &Observed) -> Vec<String> {
+    let failed = view.listed().iter().filter(|it| restarts::deadline(view, observed, it).is_none());
+    failed.filter_map(|member| unhealthy_voter(view, observed, member)).collect()
+}
+
+fn unhealthy_voter(view: &View, observed: &Observed, member: &Listed) -> Option<String> {
+    let problem = match &member.status {
+        _ if member.is_learner => return None,
+        _ if restarts::deadline(view, observed, member).is_some() => "is restarting".into(),
+        // It may still vote, as with a NOSPACE alarm or another member's, but it needs attention.
+        Some(status) if !status.errors.is_empty() => {
+            format!("reports: {}", status.errors.join(", "))
+        }
+        Some(status) if status.is_healthy() => return None,
+        Some(_) => "has no leader".into(),
+        None if observed.space.may_be_defragmenting(member.id, view.now) => {
+            "does not respond: its database is being defragmented".into()
+        }
+        None => "does not respond".into(),
     };
-    view.listed().iter().filter(|member| !member.is_learner).filter_map(describe).collect()
+    Some(format!("{} {problem}", member.display_name()))
 }

@@ -1,16 +1,18 @@
 //! Reports a reconcile in the status, in Events and in metrics.
 //!
 //! The status is written only when it changes, and never at rest. Figures that change all the time,
-//! such as lag, are only in the metrics.
+//! such as lag, are only in the metrics, and the status's age is in the Lease.
 
 mod ca_rotation;
 mod conditions;
+mod deadline;
 pub(super) mod deletion;
 pub(super) mod events;
 mod gauges;
 mod kubeadm;
 mod members;
 mod messages;
+mod restarts;
 mod waits;
 
 use etcd_operator_api::cluster::PivotStatus;
@@ -78,9 +80,11 @@ async fn write(
     plan: &Plan,
 ) -> Result<EtcdCluster> {
     if view.cluster.status.as_ref() == Some(&status) {
+        context.lease.note_report(view.name(), view.now);
         return Ok(view.cluster.clone());
     }
     let written = clusters::set_status(context, &view.cluster, status.clone()).await?;
+    context.lease.note_report(view.name(), view.now);
     events::status(context, view, reported, &status, plan).await;
     Ok(written)
 }
@@ -89,7 +93,7 @@ async fn write(
 fn compute(
     context: &Context,
     view: &View,
-    state: &ClusterState,
+    state: &mut ClusterState,
     observed: &Observed,
     decision: &Decision,
 ) -> EtcdClusterStatus {
@@ -107,6 +111,8 @@ fn compute(
         Plan::Hold { reason, next_step } => (reason.to_string(), next_step.clone()),
         Plan::Done => pending_ca.unwrap_or_default(),
     };
+    let settle = context.args.roll_out.settle;
+    status.deadline = deadline::steady(view, state, observed, &decision.plan, settle);
     if let Ok(reading) = &view.etcd {
         members::record(view, observed, &mut status);
         // From here on, no other cluster's response counts.

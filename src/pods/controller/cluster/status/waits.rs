@@ -11,13 +11,14 @@ use etcd_operator_types::{KeeperPhase, Ports};
 
 use super::kubeadm;
 use super::messages::{agent_problem, unhealthy_voters};
-use crate::cluster::observe::obstacles;
+use crate::cluster::observe::kubeadm::is_cluster_api;
+use crate::cluster::observe::{obstacles, rollout};
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
 use crate::state::Listed;
 
 /// A stall is reported only after this time. Otherwise each bit of progress would be a write.
-const STALL_REPORTED_AFTER: Duration = Duration::from_secs(60);
+pub(super) const STALL_REPORTED_AFTER: Duration = Duration::from_secs(60);
 
 /// The message starts with "Waiting for", because a reason such as `VotersHealthy` reads as its
 /// opposite.
@@ -55,7 +56,10 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
         }
         WaitFor::VotersHealthy => match unhealthy_voters(view, observed).as_slice() {
             [] => "all voters to be healthy and to have a leader".into(),
-            voters => format!("all voters to be healthy: {}", voters.join("; ")),
+            voters => {
+                let advice = deletion_advice(view, observed).unwrap_or_default();
+                format!("all voters to be healthy: {}{advice}", voters.join("; "))
+            }
         },
         WaitFor::ApiServersConnect => clients(observed),
         WaitFor::BootRemovalGate => match &observed.gate {
@@ -76,7 +80,7 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
             }
             _ => "the rollout to be prepared".into(),
         },
-        WaitFor::MemberRestart => restart(observed),
+        WaitFor::MemberRestart => restart(view, observed),
         WaitFor::ClientCertificate => "an agent to sign the controller's client certificate".into(),
         WaitFor::AdoptionBackup => "the backup before the adoption".into(),
         WaitFor::MemberHandOver => match kubeadm::nodes(observed, kubeadm::in_transition) {
@@ -93,6 +97,16 @@ fn awaited(view: &View, observed: &Observed, what: WaitFor) -> String {
             format!("the keeper upgrade on {nodes}; etcd keeps running")
         }
     }
+}
+
+/// How to end the wait for a member that is down along with its node. Cluster API deletes Nodes
+/// itself.
+fn deletion_advice(view: &View, observed: &Observed) -> Option<String> {
+    let is_down = |seat: &&Seat| {
+        seat.down_since.is_some() && !seat.is_node_deleted && view.is_away(seat.node.as_str())
+    };
+    let node = &observed.seats.iter().find(is_down).filter(|_| !is_cluster_api(view))?.node;
+    Some(format!("; if {node} is gone for good, `kubectl delete node {node}` ends the wait"))
 }
 
 fn with_detail(text: &str, detail: &str) -> String {
@@ -169,8 +183,7 @@ fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember)
     if let Some(since) =
         seat.no_progress_since.filter(|since| observed.now.since(*since) >= STALL_REPORTED_AFTER)
     {
-        let deadline = since + observed.learner_timeout;
-        text += &format!(", no progress since {since}, will be evicted at {deadline}");
+        text += &format!(", no progress since {since}");
     }
     if let Some(at) =
         observed.nodes.iter().find(|node| node.name == seat.node).and_then(|node| node.evicted_at)
@@ -234,10 +247,19 @@ fn clients(observed: &Observed) -> String {
     }
 }
 
-fn restart(observed: &Observed) -> String {
+fn restart(view: &View, observed: &Observed) -> String {
+    let is_back = |seat: &Seat| {
+        let health = view.member_of(seat.node.as_str()).map(|it| rollout::health(view, it));
+        health.is_some_and(|it| {
+            it.is_healthy && it.requested_at.is_some() && it.healthy_since > it.requested_at
+        })
+    };
+    let settling = nodes_where(observed, is_back);
     let restarting = nodes_where(observed, |seat| seat.runs_with == RunsWith::UnderWay);
     let unknown = nodes_where(observed, |seat| seat.runs_with == RunsWith::Unknown);
-    if !restarting.is_empty() {
+    if !settling.is_empty() {
+        format!("etcd to stay healthy with its new pod on {settling}")
+    } else if !restarting.is_empty() {
         format!("etcd to restart on {restarting}")
     } else if !unknown.is_empty() {
         format!("a keeper upgrade, because the keeper does not report etcd's settings: {unknown}")

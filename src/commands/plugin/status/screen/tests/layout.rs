@@ -199,7 +199,7 @@ Pivot: Joining, for 4m
 
 NODE  MEMBER            ROLE          VERSION  SIZE   HEALTH
 cp1   boot              boot, leader  3.6.16   3 MiB  healthy
-cp1   0000000000000001  learner       -        -      UNHEALTHY for 1s: does not answer
+cp1   0000000000000001  learner       -        -      joining for 1s: does not answer
 
 Restorable up to: 5h ago (revision 4711), from nightly on cp1 and cp3
 Survives the loss of all machines: no; no backup goes to a bucket (`kubectl etcd offsite \
@@ -251,7 +251,9 @@ fn the_json_fields_are_stable() {
         "certificates",
         "cluster",
         "conditions",
+        "deadline",
         "hints",
+        "isStale",
         "lags",
         "members",
         "message",
@@ -260,6 +262,7 @@ fn the_json_fields_are_stable() {
         "pivot",
         "ready",
         "reason",
+        "reported",
         "restorable",
         "size",
         "step",

@@ -1,6 +1,7 @@
 //! What `status` says about the backups before and after a scale-in, and its hint to scale out.
 
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
+use etcd_operator_api::growth::GROWS_FROM;
 
 use super::*;
 use crate::stranded::mark_stranded_copies;
@@ -29,12 +30,6 @@ fn recorded(size: usize, recordings: &[Value]) -> Observed {
     observed.cluster.spec.size = size.try_into().unwrap();
     mark_stranded_copies(&mut observed.backups, &observed.cluster, NOW);
     observed
-}
-
-#[track_caller]
-fn assert_shows(observed: &Observed, expected: &[&str]) {
-    let text = screen(&observed.overview(), NOW);
-    assert!(expected.iter().all(|part| text.contains(part)), "{text}");
 }
 
 #[test]
@@ -75,8 +70,7 @@ fn one_member_beside_two_free_nodes_gets_a_hint_and_no_warning() {
         let node =
             |name: &str| json!({"metadata": {"name": name, "labels": {CONTROL_PLANE_LABEL: ""}}});
         let mut observed = recorded(size, &[recording("cp1", "", &[(100, 998)])]);
-        observed.nodes_without_member =
-            serde_json::from_value(json!([node("cp2"), changed(node("cp3"), third)])).unwrap();
+        observed.nodes = nodes(json!([node("cp2"), changed(node("cp3"), third)]));
         observed.agents = Agents(Ok(vec![
             agent("cp2", "Running", "True"),
             agent("cp3", "Running", third_is_ready),
@@ -94,4 +88,38 @@ fn one_member_beside_two_free_nodes_gets_a_hint_and_no_warning() {
     ] {
         assert_eq!(without_hint.overview().hints, [""; 0]);
     }
+}
+
+#[test]
+fn a_cluster_that_grows_is_not_told_to_scale_and_is_not_healthy_just_after_a_join() {
+    let beside_nodes = |age: u64| {
+        let created = (NOW - Duration::from_secs(age)).to_string();
+        let node = |name: &str| {
+            let labels = json!({CONTROL_PLANE_LABEL: ""});
+            json!({"metadata": {"name": name, "labels": labels, "creationTimestamp": created}})
+        };
+        let mut observed = recorded(1, &[recording("cp1", "", &[(100, 998)])]);
+        observed.cluster.annotations_mut().insert(GROWS_FROM.into(), "1".into());
+        observed.nodes = nodes(json!([node("cp2"), node("cp3")]));
+        observed.agents = Agents(Ok(["cp2", "cp3"].map(|it| agent(it, "Running", "True")).into()));
+        observed
+    };
+    assert_shows(&beside_nodes(5), &["Progressing\n  NotYet: cp2 has joined"]);
+    let mut observed = beside_nodes(600);
+    assert_shows(&observed, &["Healthy\n", "follows the control plane", "cp2 gets one once"]);
+    assert!(!observed.overview().hints.concat().contains("scale"));
+    observed.nodes = Nodes::default();
+    assert_shows(&observed, &["Healthy\n", "Each control-plane node that joins gets one"]);
+}
+
+#[test]
+fn a_cluster_is_progressing_while_its_history_is_copied_to_a_second_node() {
+    let beside = |copy_error: &str| {
+        let new = changed(recording("cp2", "", &[(995, 998)]), json!({"copyError": copy_error}));
+        recorded(3, &[recording("cp1", "", &[(100, 998)]), new])
+    };
+    let only = "only cp1 has the history";
+    assert_shows(&beside(""), &["Progressing\n  FewerCopies: EtcdBackup default: ", only]);
+    assert_eq!(beside("").overview().notices, []);
+    assert_shows(&beside("port closed"), &["Healthy, with warnings\n", only, "port closed"]);
 }

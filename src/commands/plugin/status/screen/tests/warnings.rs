@@ -73,3 +73,26 @@ fn the_ca_is_named_only_if_it_expires_itself() {
         assert_eq!(subjects, expected);
     }
 }
+
+#[test]
+fn a_missing_backup_is_no_warning_while_the_first_one_is_on_its_way() {
+    for (phase, age, suspend, is_warned) in [
+        ("Pending", None, false, false),
+        ("Created", Some(30), false, false),
+        ("Created", Some(30), true, true),
+        ("Created", Some(120), false, true),
+        ("Created", None, false, true),
+    ] {
+        let created = age.map(|age| {
+            let mut default = backup("default", json!(null));
+            default["spec"] =
+                json!({"clusterName": "kube-etcd", "continuous": {}, "suspend": suspend});
+            default["metadata"]["creationTimestamp"] =
+                (NOW - Duration::from_secs(age)).to_string().into();
+            default
+        });
+        let status = changed(healthy(), json!({"defaultBackup": phase}));
+        let shown = overview(status, Vec::new(), Vec::from_iter(created), Leadership::Held);
+        assert_eq!(!shown.notices.is_empty(), is_warned, "{phase} {age:?} {suspend}");
+    }
+}
