@@ -22,7 +22,7 @@ pub(crate) struct Evidence<'a> {
     pub(crate) buckets: Buckets,
     pub(crate) log: Log<'a>,
     /// Whether the database has applied a later entry than the log's last. The log has then lost its
-    /// end, whatever the lost entries were.
+    /// end, whatever the lost entries were. Without the applied index, a compaction may show that.
     pub(crate) is_database_ahead: bool,
 }
 
@@ -49,8 +49,10 @@ impl<'a> Evidence<'a> {
         let buckets = Buckets::read(files, &sources, newest);
         let log = Log::index(entries, &buckets, &sources)?;
         let last_index = entries.all.last().map(|entry| entry.index);
-        let indexes = database.current_applied_index().zip(last_index);
-        let is_database_ahead = indexes.is_some_and(|(applied, last)| applied > last);
+        let is_database_ahead = match database.current_applied_index() {
+            Some(applied) => last_index.is_some_and(|last| applied > last),
+            None => log.ends_before_compaction(database.pages.compacted),
+        };
         Ok(Self { files, database, backup, buckets, log, is_database_ahead })
     }
 

@@ -85,6 +85,14 @@ struct Write {
     equal_records: Option<Revisions>,
 }
 
+impl Write {
+    /// Its revision, if no other entry and no other revision has the same write.
+    fn only_revision(&self) -> Option<i64> {
+        let revisions = self.equal_records.filter(|revisions| revisions.count() == 1)?;
+        self.only_entry.map(|_| revisions.first)
+    }
+}
+
 impl<'a> Log<'a> {
     /// Reads all entries, and matches them with the records of the `sources`.
     pub(crate) fn index(
@@ -151,9 +159,8 @@ impl<'a> Log<'a> {
         self.matched_revisions = self
             .writes
             .iter()
-            .filter(|(digest, write)| !digest.is_deletion() && write.only_entry.is_some())
-            .filter_map(|(_, write)| write.equal_records)
-            .filter(|revisions| revisions.count() == 1)
+            .filter(|(digest, _)| !digest.is_deletion())
+            .filter_map(|(_, write)| write.only_revision().map(Revisions::only))
             .reduce(Revisions::spanning);
     }
 
@@ -235,6 +242,34 @@ impl<'a> Log<'a> {
         self.first_revision_after_end.is_some_and(|first| first <= revision)
     }
 
+    /// Whether the log has lost the request of a compaction that has reached this revision.
+    pub(crate) fn ends_before_compaction(&self, revision: i64) -> bool {
+        let has_request = self.compactions.iter().any(|requested| *requested >= revision);
+        revision > 1 && self.starts_before(revision + 1) && !has_request && !self.has_gaps()
+    }
+
+    /// Whether the entries before a position are too few to have written all revisions up to this
+    /// one. They are counted from the last earlier put whose revision is known.
+    pub(crate) fn is_too_short(&self, end: Position, revision: i64) -> io::Result<bool> {
+        let mut most_revisions = 0;
+        for position in (0..end).rev() {
+            let request = self.request(position)?;
+            let op = request.op();
+            let writes = op.possible_writes();
+            let puts = writes.iter().filter(|write| !write.is_deletion());
+            let mut known = puts.filter_map(|put| self.writes.get(put)?.only_revision());
+            if let Some(earlier) = known.find(|earlier| *earlier < revision) {
+                // A transaction may have failed, and the equal record be older than the log.
+                return Ok(op.put.is_some() && earlier + most_revisions < revision);
+            }
+            if self.has_gap_before(position) {
+                break;
+            }
+            most_revisions += i64::from(request.revoke.is_some() || !writes.is_empty());
+        }
+        Ok(false)
+    }
+
     /// Whether the log has puts, and no file has a record of any of them.
     pub(crate) fn has_only_unmatched_puts(&self) -> bool {
         let puts = || self.writes.iter().filter(|(digest, _)| !digest.is_deletion());
@@ -249,7 +284,7 @@ impl<'a> Log<'a> {
             return None;
         }
         let write = self.writes.get(&record.digest)?;
-        write.only_entry.filter(|_| write.equal_records == Some(Revisions::only(record.revision)))
+        write.only_entry.filter(|_| write.only_revision() == Some(record.revision))
     }
 
     /// Whether exactly one entry has this write.

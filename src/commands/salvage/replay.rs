@@ -105,7 +105,8 @@ pub(crate) fn from_file<'a>(
 
 /// Like [`from_file`], with `hints` from another replay of the same log. They are used only if the
 /// log cannot be aligned where the records end, as when a backup ends with a deletion. The other
-/// replay may have miscounted the revisions, so the result is then partial.
+/// replay may have miscounted the revisions, and no record is left that could confirm its hint. So the
+/// result is then partial.
 pub(crate) fn from_file_with_hints<'a>(
     forest: &Forest<'a>,
     evidence: &Evidence<'a>,
@@ -113,9 +114,10 @@ pub(crate) fn from_file_with_hints<'a>(
 ) -> io::Result<Outcome<'a>> {
     let source = if forest.pages.is_backup() { Source::Backup } else { Source::Database };
     with_fitting_guess(|guess| {
-        let mut keys = base::at_last_compaction(forest, evidence.files, &evidence.log)?;
-        let alignment = align::find(&mut keys, evidence, None)?;
-        Replay::new(keys, evidence, guess).run(source, alignment, hints)
+        let keys = base::at_last_compaction(forest, evidence.files, &evidence.log)?;
+        let mut replay = Replay::new(keys, evidence, guess);
+        let alignment = replay.align(None)?;
+        replay.run(source, alignment, hints)
     })
 }
 
@@ -176,6 +178,26 @@ impl<'run, 'a> Replay<'run, 'a> {
         }
     }
 
+    /// Finds the entry that comes next. Once the log is known to have lost its end, an equal write in
+    /// it is an older one, and the entries after that would replace newer values.
+    fn align(&mut self, resume_at: Option<Position>) -> io::Result<Option<Alignment>> {
+        if self.findings.ends_before_database {
+            return Ok(None);
+        }
+        let found = align::find(&mut self.keys, self.evidence, resume_at)?;
+        // An etcd that has run on damaged data has applied some entries twice.
+        let is_sound =
+            self.keys.uncertain.holes.is_empty() && self.keys.uncertain.conflict.is_none();
+        if let Some(Alignment { next, .. }) = found
+            && is_sound
+            && self.evidence.log.is_too_short(next, self.keys.revision)?
+        {
+            self.findings.ends_before_database = true;
+            return Ok(None);
+        }
+        Ok(found)
+    }
+
     fn run(
         mut self,
         source: Source,
@@ -193,10 +215,11 @@ impl<'run, 'a> Replay<'run, 'a> {
                 resume_at = None;
             }
             next.apply(&mut self.keys, &self.evidence.log)?;
-            alignment = align::find(&mut self.keys, self.evidence, resume_at)?;
+            alignment = self.align(resume_at)?;
         }
-        let has_log_ended =
-            self.findings.ends_at.is_some() || self.evidence.log_ends_by(self.keys.revision);
+        let has_log_ended = self.findings.ends_at.is_some()
+            || self.findings.ends_before_database
+            || self.evidence.log_ends_by(self.keys.revision);
         let needs_alignment = alignment.is_none() && !has_log_ended;
         if needs_alignment && let Some(&next) = hints.get(&self.keys.revision) {
             let hinted = Alignment { next, certainty: Certainty::Guessed, backup_revision: None };

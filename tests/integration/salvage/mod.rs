@@ -5,6 +5,7 @@ mod cuts;
 mod etcd;
 mod histories;
 mod old_values;
+mod repeated_puts;
 mod short_log;
 mod story;
 mod verify;

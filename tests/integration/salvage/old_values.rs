@@ -143,3 +143,35 @@ fn the_replay_goes_on_after_the_deletion_of_a_lost_key() {
     let result = data.salvage(None);
     assert!(result.state().0.contains_key(b"only-in-log/0".as_slice()), "{}", result.json);
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn a_backup_that_only_a_hint_continues_is_not_complete() {
+    let story = Story::start();
+    story.put("lost", 200);
+    let first = story.backup("first");
+    let story = story.restore(&first, &[]);
+    story.put("logged", 1);
+    story.backup("commit");
+    let database = story.power_cut("committed");
+    // Without the lost page this request seems to write, so the member's replay is one revision ahead.
+    assert!(!story.create("lost/100"));
+    story.put("short-lived", 1);
+    story.delete("short-lived/0", DeleteOptions::new());
+    story.delete("logged/0", DeleteOptions::new());
+    // No key of this backup is in the log, so only a hint can continue it.
+    let backup = story.compacted_backup("backup");
+    let later_database = story.power_cut("committed-later");
+    story.put("only-in-log", 1);
+    let damaged = |name, database| {
+        let data = story.power_cut(name).with_database_of(database);
+        data.without_pages_of("lost/100").without_pages_of("consistent_index")
+    };
+
+    let miscounted = damaged("miscounted", &database).salvage(Some(&backup));
+    assert_eq!(miscounted.json["complete"], false, "{}", miscounted.json);
+    // Records correct the count here, and the hint still proves nothing.
+    let data = damaged("counted", &later_database);
+    let counted = data.salvage(Some(&backup));
+    counted.has_state_of(&data).doubts(&["LogNotReplayed"]).calls_backup("Continued");
+}

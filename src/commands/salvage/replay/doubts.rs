@@ -11,6 +11,7 @@ use std::io;
 
 use super::Replay;
 use super::align::Certainty;
+use crate::evidence::Evidence;
 use crate::record::{KeyId, Revisions};
 use crate::report::Doubt;
 
@@ -52,7 +53,7 @@ impl Replay<'_, '_> {
                 self.keys.revision
             ));
         }
-        if self.certainty == Certainty::Guessed {
+        if self.certainty == Certainty::Guessed || self.may_have_repeated_entries() {
             return Some("no record confirms that the replay began at the right log entry".into());
         }
         // etcd logs a write before it stores it, so a log that ends before the database was cut
@@ -60,6 +61,16 @@ impl Replay<'_, '_> {
         let is_cut_short = self.findings.ends_before_database;
         let why = "the log ends before the database, as in a copy that was made while etcd ran";
         log.entries.damaged_end.clone().or_else(|| is_cut_short.then(|| why.to_owned()))
+    }
+
+    /// Whether writes were added after a single match with the database's last record. The client may
+    /// have repeated that write after the log's end, which only the applied index rules out.
+    fn may_have_repeated_entries(&self) -> bool {
+        let Evidence { database, backup, .. } = self.evidence;
+        self.certainty == Certainty::Anchored
+            && self.findings.revisions_without_record > 0
+            && database.current_applied_index().is_none()
+            && backup.is_none_or(|backup| backup.highest < database.highest)
     }
 
     /// Those of the keys that exist, as text and in order, unless none does.

@@ -53,8 +53,7 @@ impl Replay<'_, '_> {
         }
         self.findings.ends_at = (position == log.end()).then_some(self.keys.revision);
         // A log that ends at a lower revision than the database has lost its end. But after lost
-        // revisions or a guessed alignment, the replay may only have miscounted. A later alignment
-        // does not undo the finding, because a tombstone fits any revocation at the log's end.
+        // revisions or a guessed alignment, the replay may only have miscounted.
         let is_count_certain =
             self.certainty != Certainty::Guessed && self.keys.uncertain.holes.is_empty();
         let stored = self.evidence.database.highest.revision;
