@@ -291,6 +291,10 @@ impl Endpoint for Etcd {
         })
     }
 
+    fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv> {
+        Box::pin(async move { Ok(HashKv { hash: 0, revision, compact_revision: 0 }) })
+    }
+
     not_called! {
         member_add_learner(&'a str) -> MemberId;
         member_promote(MemberId) -> ();
@@ -303,7 +307,6 @@ impl Endpoint for Etcd {
         defragment(Duration) -> ();
         enable_downgrade(&'a str) -> ();
         cancel_downgrade() -> ();
-        hash_kv(i64) -> HashKv;
         write_and_read(&'a str) -> ();
         hold_watch() -> HeldWatch;
     }

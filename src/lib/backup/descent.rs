@@ -26,6 +26,12 @@ pub struct Descent {
     /// lacks it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub raft_index: Option<u64>,
+    /// etcd's Raft term. Release 0.7.0 did not write that.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub raft_term: Option<u64>,
+    /// What tells two etcds with the same cluster ID apart if they have no `kubernetes_uid`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub data_hash: Option<DataHash>,
     /// The start of the history, if the store had backups then that the history has not replaced. Older
     /// files without a manifest may be all that is left of those.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,6 +42,16 @@ pub struct Descent {
     /// The claims of this history, including those of earlier snapshots.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub replaces: Vec<Claim>,
+}
+
+/// etcd's own hash of its data up to the snapshot's revision, as `etcdctl endpoint hashkv` shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct DataHash {
+    /// The hash.
+    pub hash: u32,
+    /// The last compaction. The next one changes the hash.
+    pub compact_revision: i64,
 }
 
 /// The statement that what one writer had stored of another history is not the latest state.

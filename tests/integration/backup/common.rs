@@ -147,8 +147,8 @@ impl Endpoint for FakeEtcd {
     fn cancel_downgrade(&self) -> Answer<'_, ()> {
         self.unexpected_call()
     }
-    fn hash_kv(&self, _: i64) -> Answer<'_, HashKv> {
-        self.unexpected_call()
+    fn hash_kv(&self, revision: i64) -> Answer<'_, HashKv> {
+        Box::pin(async move { Ok(HashKv { hash: 0, revision, compact_revision: 0 }) })
     }
     fn write_and_read<'a>(&'a self, _: &'a str) -> Answer<'a, ()> {
         self.unexpected_call()

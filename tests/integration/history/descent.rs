@@ -181,3 +181,45 @@ fn an_etcd_that_starts_empty_is_not_returned_if_the_only_manifest_from_before_is
     snapshot(&["verify", dir], 1, &lost.data());
     assert_gets(text(&history.path().join(lost.data())), &[], &real);
 }
+
+/// Saves an etcd, and then one with the same flags and more writes. `prepare` runs before each save.
+fn assert_twin_raises_question(restarts: usize, prepare: fn(&Member)) {
+    let mut cluster = Cluster::start(1, &[]);
+    let backups = temp_dir();
+    let dir = text(backups.path());
+    for _ in 0..restarts {
+        cluster.members[0].stop();
+        cluster.start_all();
+    }
+    put(&cluster.members[0], "first", 3);
+    save(dir, &cluster.members[0], &[]);
+    let first = put(&cluster.members[0], "more", 3);
+    prepare(&cluster.members[0]);
+    assert!(!save(dir, &cluster.members[0], &[]).contains(QUESTION));
+
+    cluster.members[0].stop();
+    fs::remove_dir_all(cluster.members[0].root.join("data")).unwrap();
+    cluster.start_all();
+    let member = &cluster.members[0];
+    // These entries take no revision, and let the new log outgrow the old one.
+    (0..20).for_each(|_| drop(member.etcdctl(&["del", "missing"])));
+    let second = put(member, "second", 20);
+    prepare(member);
+    assert!(save(dir, member, &[]).contains(QUESTION));
+    save(dir, member, &[]);
+    let [old, new] = &candidates(dir)[..] else { panic!("there are not two candidates") };
+    assert_gets(dir, &["--history", old], &first);
+    assert_gets(dir, &["--history", new], &second);
+}
+
+#[test]
+#[ignore = "needs etcd; long"]
+fn an_etcd_with_the_same_id_and_other_data_at_the_saved_revision_is_another_history() {
+    assert_twin_raises_question(0, |_| ());
+}
+
+#[test]
+#[ignore = "needs etcd; long"]
+fn a_compacted_etcd_with_the_same_id_and_a_lower_term_is_another_history() {
+    assert_twin_raises_question(2, compact);
+}

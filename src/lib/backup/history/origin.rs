@@ -1,16 +1,17 @@
 //! Collects from etcd and from the store what `placement` needs to place a new snapshot.
 
-use etcd_operator_etcd::client::{CALL_TIMEOUT, MemberStatus};
+use etcd_operator_etcd::client::{CALL_TIMEOUT, HashKv, MemberStatus};
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_etcd::error::ErrorKind;
 use etcd_operator_etcd::lineage::{self, Record};
 use etcd_operator_types::Timestamp;
 
 use super::catalog::Catalog;
+use super::latest::History;
 use super::newest::{NewestHistory, Wanted};
 use super::placement::{Number, Writer};
 use super::tag::SeriesId;
-use crate::descent::{Descent, KUBE_SYSTEM, uid_of};
+use crate::descent::{DataHash, Descent, KUBE_SYSTEM, uid_of};
 use crate::error::Error;
 use crate::request::Request;
 use crate::store::Store;
@@ -40,8 +41,9 @@ impl Origin {
             stored.add_ends(store).await?;
             // This is read after the listing, so etcd can be behind the store only if it has gone back.
             let (status, member) = check_source(etcd, request).await?;
-            let writer = Writer::of(etcd, &status, request).await?;
+            let mut writer = Writer::of(etcd, &status, request).await?;
             let histories = stored.catalog.histories();
+            writer.compare_data(etcd, &status, &histories).await;
             let own = histories.iter().find(|history| history.has(&stored.id));
             let has_left = writer.revision < stored.revision
                 || writer.contradicted.contains(&stored.id.long_name())
@@ -62,13 +64,15 @@ impl Origin {
                 Wanted::NewestFrom(_) => Number::Free { unused: stored.unused_number() },
             };
             let (history, descent) = writer.place(&histories, number, now);
+            let data_hash = writer.hash(etcd, status.revision).await;
             let id = SeriesId { cluster: writer.cluster, number: history };
             let is_first =
                 descent.continues.is_empty() && !histories.iter().any(|other| other.has(&id));
             let all = histories.iter().flat_map(|other| &other.series);
             let earlier_series = is_first.then(|| all.map(|series| series.id.clone()).collect());
             let recorded = matches!(wanted, Wanted::Only(_));
-            let descent = Descent { member, recorded, raft_index: Some(applied_index), ..descent };
+            let descent =
+                Descent { member, recorded, raft_index: Some(applied_index), data_hash, ..descent };
             return Ok(Self { status, history, descent, earlier_series });
         }
     }
@@ -147,9 +151,43 @@ impl<'a> Writer<'a> {
             kubernetes: namespace.and_then(|stored| uid_of(&stored)),
             revision: status.revision,
             raft_index: status.raft_index,
+            raft_term: status.raft_term,
             replaced_cluster_ids: record.map(|record| record.supersedes).unwrap_or_default(),
             supersedes: &request.supersedes,
-            contradicted: &request.other_recordings,
+            contradicted: request.other_recordings.clone(),
         })
+    }
+
+    /// Notes the histories whose newest snapshot has other data than etcd had at the same revision.
+    async fn compare_data(
+        &mut self,
+        etcd: &dyn Endpoint,
+        status: &MemberStatus,
+        all: &[History<'_>],
+    ) {
+        for history in all {
+            let snapshot = history.newest;
+            let stored = snapshot.descent.as_ref().and_then(|descent| descent.data_hash);
+            // Another version of etcd may hash the same data differently.
+            if let Some(stored) = stored.filter(|_| snapshot.etcd_version == status.version)
+                && self.has_id_of(history)
+                && self.can_continue(history)
+                && let Some(own) = self.hash(etcd, snapshot.revision).await
+                && own.compact_revision == stored.compact_revision
+                && own.hash != stored.hash
+            {
+                self.contradicted.push(history.id.long_name());
+            }
+        }
+    }
+
+    /// A hash makes etcd read its whole database, so Kubernetes' etcd is spared that: it has its UID.
+    /// A failure only leaves a sign out, and must not stop a backup.
+    async fn hash(&self, etcd: &dyn Endpoint, revision: i64) -> Option<DataHash> {
+        if self.kubernetes.is_some() {
+            return None;
+        }
+        let HashKv { hash, compact_revision, .. } = etcd.hash_kv(revision).await.ok()?;
+        Some(DataHash { hash, compact_revision })
     }
 }

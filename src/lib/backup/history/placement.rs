@@ -26,12 +26,13 @@ pub(super) struct Writer<'a> {
     pub(super) revision: i64,
     /// etcd's commit index, which was read after `revision`.
     pub(super) raft_index: u64,
+    pub(super) raft_term: u64,
     /// The IDs of the clusters that the operator's restore has replaced with this one.
     pub(super) replaced_cluster_ids: Vec<String>,
     /// The names of the histories that the administrator gives up.
     pub(super) supersedes: &'a [String],
-    /// The long names of the series whose recording is known to be of another etcd.
-    pub(super) contradicted: &'a [String],
+    /// The long names of the series that are known to have other data than etcd.
+    pub(super) contradicted: Vec<String>,
 }
 
 /// The number that a snapshot gets within its writer's lineage.
@@ -83,6 +84,7 @@ impl Writer<'_> {
         let others = series.filter(|series| series.id != id);
         let descent = Descent {
             kubernetes_uid: self.kubernetes.clone(),
+            raft_term: Some(self.raft_term),
             rivals_before,
             continues: others.map(|series| series.long_name.clone()).collect(),
             replaces: newest_claims(claims),
@@ -173,11 +175,12 @@ impl Writer<'_> {
         let uids = history.kubernetes().zip(self.kubernetes.as_deref());
         self.revision >= history.last.revision
             && self.raft_index >= snapshot.least_raft_index().saturating_add(new_revisions)
+            && Some(self.raft_term) >= snapshot.descent.as_ref().and_then(|own| own.raft_term)
             && uids.is_none_or(|(stored, own)| stored == own)
             && !self.contradicted.iter().any(|name| history.has_name(name))
     }
 
-    fn has_id_of(&self, history: &History<'_>) -> bool {
+    pub(super) fn has_id_of(&self, history: &History<'_>) -> bool {
         history.id.cluster.cluster_id == self.cluster.cluster_id
     }
 

@@ -91,9 +91,10 @@ fn writer<'a>(snapshot: &'a Manifest, contradicted: &'a [String]) -> Writer<'a> 
         kubernetes: snapshot.descent.clone().and_then(|descent| descent.kubernetes_uid),
         revision,
         raft_index: entries.try_into().unwrap(),
+        raft_term: 2,
         replaced_cluster_ids: snapshot.id.split(',').map(String::from).collect(),
         supersedes: &snapshot.supersedes,
-        contradicted,
+        contradicted: contradicted.into(),
     }
 }
 
