@@ -143,7 +143,16 @@ fn fault_of_data(facts: &Facts, local: &Local, own: Option<&Member>, log: &str) 
     }
     let has_no_data = local.data == Some(DataDir::Empty) || is_failed_first_start(local);
     // A member gets its name in the list at its first start.
-    let has_started_before = own.is_some_and(|member| !member.listed.name.is_empty());
+    let has_started_before = match own {
+        Some(member) => !member.listed.name.is_empty(),
+        // `kubeadm reset` erases the data with its member list, and leaves the keeper's files.
+        None => {
+            facts.members.is_empty()
+                && keeper_state(local).is_some_and(|state| {
+                    state.started_members.iter().any(|id| !state.removed.contains(id))
+                })
+        }
+    };
     if has_no_data && has_started_before {
         return Some(Fault::DataGone);
     }
@@ -326,9 +335,13 @@ fn logged_damage(log: &str) -> Option<String> {
     })
 }
 
-fn keeper_report(local: &Local) -> Option<Fault> {
+fn keeper_state(local: &Local) -> Option<State> {
     let Runner::Keeper(dir) = &local.runner else { return None };
-    let state = files::read::<State>(&Paths::of(dir.clone(), dir.clone()).state()).ok()??;
+    files::read(&Paths::of(dir.clone(), dir.clone()).state()).ok()?
+}
+
+fn keeper_report(local: &Local) -> Option<Fault> {
+    let state = keeper_state(local)?;
     // A keeper that was killed together with its etcd has left the phase Running.
     if let Some(message) = state.earlier_kills.filter(|_| !local.program.is_running) {
         return Some(Fault::Keeper { reason: KeeperReason::EtcdExited.to_string(), message });

@@ -170,25 +170,28 @@ fn starter(machine: &Machine, local: &Local) -> Starter {
         }
         Runner::Kubelet(manifest) => Starter::Kubelet(manifest.clone()),
         Runner::Keeper(dir) => {
-            Starter::Keeper { flags: recover_flags(dir), others: other_members(dir) }
+            Starter::Keeper { recover: recover_command(machine, dir), others: other_members(dir) }
         }
         Runner::Unit(name) => Starter::Unit((*name).into()),
         Runner::Other => Starter::Other,
     }
 }
 
-/// The flags that select a cluster in `recover`, without those that have their default. `dir` is the
-/// directory of its keeper (the operator's supervisor of etcd), and ends in `NAMESPACE/CLUSTER`.
-fn recover_flags(dir: &Path) -> String {
+/// `recover` for a cluster, without the flags that have their default. `dir` is the directory of its
+/// keeper (the operator's supervisor of etcd), and ends in `NAMESPACE/CLUSTER`. The program is the
+/// keeper's own, because a node may have no `etcd-operator` in its `PATH`.
+fn recover_command(machine: &Machine, dir: &Path) -> String {
     let name_of = |dir: &Path| Some(dir.file_name()?.to_str()?.to_owned());
-    let mut flags = String::new();
+    let keeper = Paths::of(dir.into(), dir.into()).keeper();
+    let on_machine = Path::new("/").join(keeper.strip_prefix(machine.path("/")).unwrap_or(&keeper));
+    let mut command = format!("{} recover", on_machine.display());
     if let Some(cluster) = name_of(dir).filter(|name| name != "kube-etcd") {
-        flags += &format!(" --cluster {cluster}");
+        command += &format!(" --cluster {cluster}");
     }
     if let Some(namespace) = dir.parent().and_then(name_of).filter(|name| name != "kube-system") {
-        flags += &format!(" --namespace {namespace}");
+        command += &format!(" --namespace {namespace}");
     }
-    flags
+    command
 }
 
 /// The addresses of the other members that the keeper in `dir` knows of.

@@ -124,7 +124,7 @@ fn under_the_operator_etcd_is_not_started_and_the_printed_command_recovers() {
 
     let advice = says(doctor(node, &fixture, &["--fix", "--yes"]), 3, &["is damaged"]);
     assert!(fs::read(&db).unwrap() == damaged, "etcd has written to the damaged file");
-    assert!(advice.contains("`etcd-operator recover`"), "{advice}");
+    assert!(advice.contains("/bin/keeper recover`"), "{advice}");
     let output = node::inside(node).unwrap().args([OPERATOR, "recover", "--yes"]).output().unwrap();
     let serves = ["etcd is serving", "The API server on this node serves"];
     says((output.status.code().unwrap(), text_of(&output)), 0, &serves);

@@ -35,6 +35,7 @@ pub fn lose_old_records(member: &mut Member) {
 /// Runs the commands of the advice. Those of systemd are the harness's own.
 fn follow(member: &mut Member, report: &Report, salvage_exit_code: u8) {
     let advice = report.json["findings"][0]["next"].as_str().unwrap();
+    assert!(!advice.contains("etcdutl"), "some images lack that program: {advice}");
     for command in advice.split('`').skip(1).step_by(2) {
         match command {
             "systemctl stop etcd" => member.stop(),

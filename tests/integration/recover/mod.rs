@@ -9,3 +9,4 @@ mod inspect;
 mod on_node;
 mod refusals;
 mod sources;
+mod two_members;

@@ -259,8 +259,8 @@ pub enum Starter {
     Kubelet(String),
     /// The keeper, which is the operator's supervisor of etcd.
     Keeper {
-        /// The flags that select its cluster in `recover`, each after a space.
-        flags: String,
+        /// The command line of `recover` for its cluster on this machine.
+        recover: String,
         /// The addresses of the other members.
         others: Vec<String>,
     },
@@ -291,7 +291,7 @@ pub enum Fault {
     NoAccess { path: String, user: String },
     /// Its member was removed from the cluster.
     Removed,
-    /// The cluster lists it as started, and its data directory is empty.
+    /// The cluster or its keeper knows it as started, and its data directory is empty.
     DataGone,
     /// Its data has this damage.
     Damaged(String),

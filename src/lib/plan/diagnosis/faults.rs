@@ -114,7 +114,7 @@ fn explain(facts: &Facts, node: &Node, fault: &Fault) -> Explanation {
             next: how_to_replace(facts, node),
         },
         Fault::DataGone => Explanation {
-            why: format!("the cluster lists its member, and {dir} has no data"),
+            why: format!("its member has started before, and {dir} has no data"),
             next: format!(
                 "if that is on a disk of its own, mount it. Otherwise {}",
                 how_to_replace(facts, node)

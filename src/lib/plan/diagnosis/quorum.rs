@@ -48,9 +48,13 @@ pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding>
         evidence += &format!("; {}", trouble.symptom);
     }
     evidence.extend(quote_last_warning(facts));
-    let next = match advice_on_unstarted_voter(facts, &voters) {
+    let has_lost_data = |fault: &Fault| {
+        matches!(fault, Fault::Damaged(_)) || facts.is_managed && *fault == Fault::DataGone
+    };
+    let advice = advice_on_unstarted_voter(facts, &voters);
+    let next = match advice.or_else(|| advice_to_survivor_of_two(facts, &voters)) {
         Some(advice) => advice,
-        None if faults.iter().any(|fault| matches!(fault, Fault::Damaged(_))) => {
+        None if faults.iter().any(has_lost_data) => {
             "run this command on the other machines too, and see the finding above".into()
         }
         None => format!(
@@ -65,8 +69,8 @@ pub(super) fn finding(facts: &Facts, listed: &[ListedMember]) -> Option<Finding>
 /// What to do if no quorum can come back.
 fn last_resort(facts: &Facts) -> String {
     match facts.node.as_ref().map(|node| &node.starter) {
-        Some(Starter::Keeper { flags, .. }) => {
-            format!("run `etcd-operator recover{flags}`; see {QUORUM_LOST}")
+        Some(Starter::Keeper { recover, .. }) => {
+            format!("run `{recover}`; see {QUORUM_LOST}")
         }
         _ if facts.is_managed => {
             format!("run `etcd-operator recover` on a node that is left; see {QUORUM_LOST}")
@@ -98,6 +102,28 @@ fn advice_on_unstarted_voter(facts: &Facts, voters: &[&Member]) -> Option<String
              member again",
             new.listed.peer_urls.join(","),
             name = first.listed.name
+        )
+    })
+}
+
+/// Advice on the sound one of the operator's two voters, if the other does not run or is out of reach.
+/// The recovery comes first here: a write needs both voters, so it loses none, and the other voter
+/// cannot form a second cluster alone.
+fn advice_to_survivor_of_two(facts: &Facts, voters: &[&Member]) -> Option<String> {
+    let node = facts.node.as_ref().filter(|node| node.faults.is_empty())?;
+    let Starter::Keeper { recover, .. } = &node.starter else { return None };
+    let other = match voters {
+        [own, other] | [other, own] if Some(own.listed.id) == node.member => other.listed.id,
+        _ => return None,
+    };
+    let is_absent = matches!(facts.peer(other)?.answer, Answer::Refused(_) | Answer::Silent(_));
+    let name = facts.name(other);
+    (is_absent && changed_address(facts).is_none()).then(|| {
+        format!(
+            "if {name} was reset or is gone for good, run `{recover}` on this machine. With two \
+             members, each has every acknowledged write. If {name} still has its data, bring it back \
+             instead: {}. See {QUORUM_LOST}#one-of-two-members-is-lost",
+            advice_on_peers(facts)
         )
     })
 }

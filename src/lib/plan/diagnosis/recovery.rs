@@ -44,9 +44,15 @@ pub(super) fn how_to_replace(facts: &Facts, node: &Node) -> String {
         Starter::Keeper { .. } if others_serve(facts, node) => {
             "the operator replaces the member; see `kubectl etcd status`".into()
         }
-        Starter::Keeper { flags, .. } => format!(
-            "keep the data, and start the other members. If no quorum can come back, run \
-             `etcd-operator recover{flags}`; see {QUORUM_LOST}"
+        Starter::Keeper { recover, others } if others.is_empty() => {
+            format!(
+                "run `{recover}`, which shows what can be recovered, and asks; see {QUORUM_LOST}"
+            )
+        }
+        Starter::Keeper { recover, others } => format!(
+            "do not recover here while another node has its data: run this command on {}. Only if no \
+             node has any, run `{recover}` here; see {QUORUM_LOST}",
+            others.join(", ")
         ),
         _ if others_serve(facts, node) => format!(
             "replace the member, because the others serve and have the data: see \
@@ -76,14 +82,14 @@ pub(super) fn can_salvage(facts: &Facts, node: &Node) -> bool {
 /// The way back from damaged data. Each start of etcd overwrites more of it, so stopping it comes first.
 pub(super) fn how_to_repair_data(facts: &Facts, node: &Node) -> String {
     match &node.starter {
-        Starter::Keeper { flags, others } => {
+        Starter::Keeper { recover, others } => {
             // Killing etcd is enough. Its keeper (the operator's supervisor of etcd) checks the
             // database before it starts etcd again.
             let stop = node.process.map(|id| format!("stop this etcd with `kill {id}`; then "));
             let next = if others_serve(facts, node) {
                 how_to_replace(facts, node)
             } else {
-                how_to_recover(flags, others)
+                how_to_recover(recover, others)
             };
             stop.unwrap_or_default() + &next
         }
@@ -103,13 +109,13 @@ pub(super) fn how_to_repair_data(facts: &Facts, node: &Node) -> String {
     }
 }
 
-fn how_to_recover(flags: &str, others: &[String]) -> String {
+fn how_to_recover(recover: &str, others: &[String]) -> String {
     if others.is_empty() {
-        return format!("run `etcd-operator recover{flags}`; see {SALVAGE}");
+        return format!("run `{recover}`; see {SALVAGE}");
     }
     format!(
         "start the other members ({}), which then replace this one. Only if they are damaged or gone \
-         too, run `etcd-operator recover{flags}`, which shows what can be recovered, and asks; see \
+         too, run `{recover}`, which shows what can be recovered, and asks; see \
          {QUORUM_LOST}",
         others.join(", ")
     )
@@ -123,14 +129,16 @@ fn how_to_salvage_by_hand(node: &Node) -> String {
     let wal_dir = node.wal_dir.as_ref();
     let wal_flag = wal_dir.map(|wal| format!(" --wal-dir {wal}")).unwrap_or_default();
     let move_wal = wal_dir.map(|wal| format!(" && mv {wal} {wal}.damaged")).unwrap_or_default();
+    let new_wal = wal_dir.map(|wal| format!(" {wal}")).unwrap_or_default();
+    // The restore ends its command line, because it exits with 3 if the data has an alarm.
     format!(
         "{} at once, because each start of etcd destroys more. Run `etcd-operator snapshot salvage \
          {dir} {dir}/salvaged.db{wal_flag}`, and read its verdict. Then run `mv {dir}/member \
-         {dir}/member.damaged{move_wal} && etcdutl snapshot restore {dir}/salvaged.db --data-dir \
-         {dir}/restored{wal_flag} --name {name} --initial-cluster {cluster} \
-         --initial-advertise-peer-urls {} --bump-revision 1000000000 --mark-compacted && chown -R \
-         --reference {dir}/member.damaged {dir}/restored && mv {dir}/restored/member {dir}/`. Then \
-         {}, and restart its clients. See {SALVAGE}",
+         {dir}/member.damaged{move_wal} && etcd-operator snapshot restore {dir}/salvaged.db \
+         {dir}/restored --{wal_flag} --name {name} --initial-cluster {cluster} \
+         --initial-advertise-peer-urls {}`, and `chown -R --reference {dir}/member.damaged \
+         {dir}/restored{new_wal} && mv {dir}/restored/member {dir}/`. Then {}, and restart its \
+         clients. See {SALVAGE}",
         how_to_stop(node),
         peers.join(","),
         how_to_start(node)

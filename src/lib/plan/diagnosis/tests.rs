@@ -14,7 +14,15 @@ fn fragmented() -> Facts {
         let id = MemberId(number);
         let name = format!("m{number}");
         let peer_urls = Vec::new();
-        Member::new(ListedMember { id, name, peer_urls, is_learner: false, health, is_slow: false })
+        Member::new(ListedMember {
+            id,
+            name,
+            peer_urls,
+            is_learner: false,
+            health,
+            is_slow: false,
+            has_api_server: false,
+        })
     };
     let mut facts = Facts { members: (1..=3).map(member).collect(), ..Facts::default() };
     let database = |number| Database {
@@ -162,10 +170,11 @@ fn a_managed_node_without_a_quorum_is_sent_to_the_bare_recover() {
     facts.members.iter_mut().for_each(|member| member.listed.health = EtcdHealth::Unknown);
     for others in [vec![], vec!["10.0.0.2:2379".to_owned()]] {
         for faults in [vec![], vec![Fault::DataGone], vec![Fault::Damaged(String::new())]] {
-            let starter = Starter::Keeper { flags: " --cluster a".into(), others: others.clone() };
+            let recover = "keeper recover --cluster a".into();
+            let starter = Starter::Keeper { recover, others: others.clone() };
             facts.node = Some(Node { starter, faults, ..Node::default() });
             let advice = &diagnose(&facts)[0].next;
-            assert!(advice.contains("`etcd-operator recover --cluster a`"), "{advice}");
+            assert!(advice.contains("`keeper recover --cluster a`"), "{advice}");
         }
     }
 }
@@ -202,4 +211,24 @@ fn another_server_at_a_peer_url_is_not_called_silent() {
     let facts = Facts { contacts: vec![contact], ..fragmented() };
     assert!(quorum::troubles(&facts)[0].symptom.contains("gives no reply of etcd"));
     assert!(quorum::advice_on_peers(&facts).contains("another program"));
+}
+
+#[test]
+fn only_the_sound_one_of_two_voters_is_told_that_a_recovery_loses_nothing() {
+    let is_told = |voters: usize, answer: fn(String) -> Answer, faults: &[Fault]| {
+        let mut facts = Facts { listing: Listing::Failed(String::new()), ..fragmented() };
+        facts.members.truncate(voters);
+        facts.members.iter_mut().for_each(|member| member.listed.health = EtcdHealth::Unknown);
+        let role = Role::Peer(MemberId(1));
+        facts.contacts.push(Contact { url: String::new(), role, answer: answer(String::new()) });
+        let starter = Starter::Keeper { recover: "keeper recover".into(), others: Vec::new() };
+        let member = Some(MemberId(2));
+        facts.node = Some(Node { member, starter, faults: faults.into(), ..Node::default() });
+        let advice = "if m1 was reset or is gone for good, run `keeper recover` on this machine";
+        diagnose(&facts).iter().any(|finding| finding.next.starts_with(advice))
+    };
+    assert!(is_told(2, Answer::Refused, &[]) && is_told(2, Answer::Silent, &[]));
+    assert!(!is_told(3, Answer::Refused, &[]));
+    assert!(!is_told(2, Answer::Untrusted, &[]), "the other member runs");
+    assert!(!is_told(2, Answer::Refused, &[Fault::DataGone]));
 }
