@@ -51,11 +51,43 @@ fn the_backup_after_a_repair_replaces_the_earlier_ones_without_a_question() {
     let url = node.etcd().url.clone();
     let save = || snapshot(&["save", dir, "--endpoint", &url], 0, "");
     save();
+    let revision = node.etcd().status()["header"]["revision"].to_string();
 
     assert_is_repaired(&mut node);
 
     let said = save();
     assert!(!said.contains("ambiguous"), "{said}");
+    // The repaired etcd has skipped that revision.
+    let out = node.path("old.db");
+    snapshot(&["get", dir, out.to_str().unwrap(), "--to", &revision], 0, "");
+}
+
+#[test]
+#[ignore = "needs etcd and root; long"]
+fn a_repair_that_is_interrupted_after_the_start_of_etcd_is_recorded_by_the_next_run() {
+    let mut node = KubeadmNode::damaged(Lost::StillInLog);
+    let mut command = node.begin_fix(&["--yes"], "");
+    node.until_it_says(&mut command, "Starting");
+    let manifest = node.path(MANIFESTS).join("etcd.yaml");
+    wait_for("etcd's manifest", String::new, || manifest.exists().then_some(()));
+    drop(command);
+    node.etcd().start();
+    node.etcd().wait_until_serving();
+
+    node.fix(&[]).has(&[]);
+    assert!(node.etcd().keys().iter().any(|(key, _)| key == lineage::KEY.as_bytes()));
+    assert!(!node.path(STOPPED).exists());
+}
+
+#[test]
+#[ignore = "needs etcd and root; long"]
+fn a_repair_that_cannot_name_the_replaced_cluster_says_so_and_brings_the_api_back() {
+    let mut node = KubeadmNode::damaged(Lost::StillInLog);
+    node.etcd().stop();
+    fs::remove_dir_all(node.path("data/member/wal")).unwrap();
+    let phrases = ["The repair could not be recorded", "ambiguous-backup.md", "The API serves"];
+    node.fix(&["--accept-partial"]).says(&phrases);
+    assert!(node.etcd().keys().iter().all(|(key, _)| key != lineage::KEY.as_bytes()));
 }
 
 #[test]

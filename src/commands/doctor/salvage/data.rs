@@ -11,6 +11,7 @@ use etcd_operator_node::disk;
 use etcd_operator_node::files::{self, PathError, at};
 use etcd_operator_plan::diagnosis::Node;
 use etcd_operator_salvage::{Input, Report, salvage};
+use etcd_operator_types::ClusterId;
 
 use super::error::Cause;
 use super::journal::Attempt;
@@ -125,14 +126,21 @@ impl WorkDir {
         Ok(salvage(input, None, &self.snapshot())?)
     }
 
-    /// Turns the salvaged snapshot into a directory `member`, on which etcd has room to start.
-    pub(super) fn restore(&self, revision: i64, node: &Node, old: &DataDir) -> Result<(), Cause> {
+    /// Turns the salvaged snapshot into a directory `member`, on which etcd has room to start. Returns
+    /// the ID of the new cluster.
+    pub(super) fn restore(
+        &self,
+        revision: i64,
+        node: &Node,
+        old: &DataDir,
+    ) -> Result<ClusterId, Cause> {
+        let ids = NewCluster::random_owner();
         let name = &node.member_name;
         let peer_urls = &node.configured_peer_urls;
         let snapshot = self.snapshot();
         let restore = Restore {
             source: Source::Snapshot(snapshot.clone()),
-            cluster: NewCluster::of_one(NewCluster::random_owner(), name, peer_urls),
+            cluster: NewCluster::of_one(ids, name, peer_urls),
             revision: Revision::RaisedTo(revision + REVISION_BUMP),
             wal_dir: None,
         };
@@ -142,7 +150,8 @@ impl WorkDir {
         // etcd may run as another user than root.
         let owner = old.member().metadata().map_err(at(&old.path))?;
         change_owner(&self.member(), &owner)?;
-        Ok(files::sync_dir(&self.0).map_err(at(&self.0))?)
+        files::sync_dir(&self.0).map_err(at(&self.0))?;
+        Ok(ids.cluster)
     }
 
     fn snapshot(&self) -> PathBuf {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use etcd_operator_client::{clock, unique_id};
 use etcd_operator_node::files::{self, PathError, at};
+use etcd_operator_types::ClusterId;
 use serde::{Deserialize, Serialize};
 
 use crate::local::{Machine, STOPPED_PODS};
@@ -15,6 +16,8 @@ const ARCHIVE: &str = "archive";
 /// Exists from the consent to a partial result until the API serves that result. It keeps
 /// kube-controller-manager stopped, which would delete the objects whose owner is lost.
 const PARTIAL: &str = "partial";
+/// Holds the cluster ID of the new data, until the repair is recorded in etcd.
+const NEW_CLUSTER: &str = "new-cluster";
 /// Holds an [`Attempt`]. Release 0.4.0 does not write it.
 const ATTEMPT: &str = "attempt.json";
 
@@ -90,6 +93,18 @@ impl Journal {
         self.clear(ATTEMPT)
     }
 
+    pub(super) fn is_new_cluster(&self, cluster: ClusterId) -> bool {
+        fs::read_to_string(self.dir.join(NEW_CLUSTER)).is_ok_and(|id| id == cluster.to_string())
+    }
+
+    pub(super) fn write_new_cluster(&self, cluster: ClusterId) -> Result<(), PathError> {
+        self.write(NEW_CLUSTER, cluster.to_string().as_bytes())
+    }
+
+    pub(super) fn clear_new_cluster(&self) -> Result<(), PathError> {
+        self.clear(NEW_CLUSTER)
+    }
+
     pub(super) fn is_partial(&self) -> bool {
         self.dir.join(PARTIAL).exists()
     }
@@ -105,7 +120,7 @@ impl Journal {
     /// Removes its files, and its directory if that is then empty. They mean nothing while no pod is
     /// stopped, so a failure does no harm.
     pub(super) fn remove(&self) {
-        for name in [ATTEMPT, PARTIAL, ARCHIVE] {
+        for name in [ATTEMPT, NEW_CLUSTER, PARTIAL, ARCHIVE] {
             let _ = self.clear(name);
         }
         let _ = fs::remove_dir(&self.dir);

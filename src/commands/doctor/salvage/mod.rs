@@ -4,7 +4,7 @@
 //! 2. Stop the control-plane `pods`.
 //! 3. Build the new `data` in a work directory, and archive the old. If this or the previous step
 //!    fails, the data is unchanged, and what served is started again.
-//! 4. Move the new data into place, start the pods, and wait until they serve.
+//! 4. Move the new data into place, start etcd, `record` the repair, and start the other pods.
 //!
 //! Each change is a rename, and the `journal` records the names, so it can be interrupted anywhere.
 
@@ -17,6 +17,7 @@ mod pods;
 mod record;
 
 use etcd_operator_etcd::restore::REVISION_BUMP;
+use etcd_operator_etcd::wal;
 use etcd_operator_plan::diagnosis::{Fault, Node};
 use etcd_operator_types::links::AMBIGUOUS_BACKUP;
 
@@ -24,7 +25,7 @@ use self::consent::Consents;
 pub use self::consent::Console;
 use self::data::DataDir;
 pub use self::error::{Cause, SalvageError};
-use self::journal::{Attempt, Journal, Served};
+use self::journal::{Attempt, Journal, Served, Service};
 use self::pods::Pods;
 use crate::access::Access;
 use crate::local::{CONTROL_PLANE, Machine};
@@ -140,7 +141,8 @@ impl Run<'_> {
         } else {
             self.journal.mark_partial()?;
         }
-        work.restore(report.revision, self.node, &self.data)?;
+        let cluster = work.restore(report.revision, self.node, &self.data)?;
+        self.journal.write_new_cluster(cluster)?;
         self.console.say(&format!("Restored it at revision {}", report.revision + REVISION_BUMP));
         Ok(())
     }
@@ -192,6 +194,12 @@ impl Run<'_> {
         self.journal.clear_attempt()?;
         checks::kubelet(self.machine)?;
         self.console.say("Starting the control-plane pods");
+        // The other pods stay stopped until the record is written, so the next run sees an interruption.
+        self.pods.restore_manifest("etcd")?;
+        self.pods.until_serving(Service::Etcd).await?;
+        if let Some(archive) = archive.map(str::to_owned).or_else(|| self.unrecorded_archive()) {
+            self.record(&archive).await?;
+        }
         let is_partial = self.journal.is_partial();
         for pod in CONTROL_PLANE {
             if !(is_partial && pod == CONTROLLER_MANAGER) {
@@ -199,18 +207,8 @@ impl Run<'_> {
             }
         }
         let service = self.pods.expected_service()?;
-        let old_log = archive.map(|name| self.data.path.join(name).join("wal"));
-        // The record does not wait for the API, because a recorder takes its first snapshot at once.
-        let (served, recorded) =
-            tokio::join!(self.pods.until_serving(service), record::write(&self.pods, old_log));
-        served?;
+        self.pods.until_serving(service).await?;
         self.console.say(&format!("{service} serves."));
-        if let Err(why) = recorded {
-            self.console.say(&format!(
-                "The repair could not be recorded in etcd: {why}. So your next backup will not \
-                 replace the earlier ones until you follow {AMBIGUOUS_BACKUP}"
-            ));
-        }
         if self.pods.is_stopped(CONTROLLER_MANAGER) {
             self.journal.clear_partial()?;
             self.console.say(
@@ -222,6 +220,24 @@ impl Run<'_> {
             self.journal.remove();
         }
         Ok(())
+    }
+
+    /// The name of the old data, if an interrupted run has started etcd, and that still has the run's data.
+    fn unrecorded_archive(&self) -> Option<String> {
+        let cluster = wal::owner(&self.data.input().wal_dir).ok()?.cluster;
+        self.journal.archive().filter(|_| self.journal.is_new_cluster(cluster))
+    }
+
+    /// A record that fails only raises a question later, which must not keep the API down.
+    async fn record(&self, archive: &str) -> Result<(), Cause> {
+        let old_log = self.data.path.join(archive).join("wal");
+        if let Err(why) = record::write(&self.pods, &old_log).await {
+            self.console.say(&format!(
+                "The repair could not be recorded in etcd: {why}. So your next backup will not \
+                 replace the earlier ones until you follow {AMBIGUOUS_BACKUP}"
+            ));
+        }
+        Ok(self.journal.clear_new_cluster()?)
     }
 
     /// Removes only the work directory that the journal names, and so never a user's directory.

@@ -1,24 +1,21 @@
 //! Records in the salvaged etcd which cluster it replaces. The next backup reads that record, and so
 //! becomes the latest state without a question.
 
-use std::path::PathBuf;
+use std::path::Path;
 
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::CALL_TIMEOUT;
 use etcd_operator_etcd::lineage::{KEY, Record};
 use etcd_operator_etcd::wal;
 
-use super::journal::Service;
 use super::pods::Pods;
 
-/// Waits for etcd, and writes the record if there is replaced data, whose log names its cluster.
+/// `old_log` is the log of the replaced data, which names its cluster.
 pub(super) async fn write(
     pods: &Pods<'_>,
-    old_log: Option<PathBuf>,
+    old_log: &Path,
 ) -> Result<(), Box<dyn std::error::Error>> {
-    let Some(old_log) = old_log else { return Ok(()) };
-    let replaced = wal::owner(&old_log)?.cluster;
-    pods.until_serving(Service::Etcd).await?;
+    let replaced = wal::owner(old_log)?.cluster;
     let etcd = pods.etcd_client().await.ok_or("etcd has stopped responding")?;
     let (cluster_id, stored) = etcd.get(KEY, CALL_TIMEOUT).await?;
     let earlier = stored.and_then(|value| serde_json::from_slice::<Record>(&value).ok());

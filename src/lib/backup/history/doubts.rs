@@ -11,6 +11,7 @@
 
 use std::ops::RangeInclusive;
 
+use etcd_operator_etcd::restore::REVISION_BUMP;
 use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
@@ -19,6 +20,7 @@ use super::latest::History;
 use super::moment::Moment;
 use super::timeline::LONGEST_PAUSE;
 use super::window::{Window, find};
+use crate::descent::Claim;
 use crate::error::Error;
 
 const IN_THE_API: &str = "In an EtcdRestore, that is spec.history";
@@ -150,10 +152,15 @@ impl Catalog {
 }
 
 /// The operator's restore or recovery begins a lineage above all revisions of the earlier ones.
+/// `snapshot save` counts no lineages, so there only the restore's claim shows that.
 fn has_skipped_revisions_of(later: &History<'_>, earlier: &History<'_>) -> bool {
+    let is_restore = |claim: &Claim| !claim.superseded && earlier.is_subject_of(claim);
+    // An etcd that was never restored inherits the claims of a history that it supersedes.
+    let is_above = later.first.revision > earlier.last.revision.max(REVISION_BUMP);
+    let has_replaced = is_above && later.claims.iter().any(is_restore);
     let later = &later.id.cluster;
     let earlier = &earlier.id.cluster;
-    later.cluster_uid == earlier.cluster_uid && later.lineage > earlier.lineage
+    has_replaced || later.cluster_uid == earlier.cluster_uid && later.lineage > earlier.lineage
 }
 
 /// Fails if an earlier window of the same history has the time too.

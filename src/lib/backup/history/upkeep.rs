@@ -176,29 +176,33 @@ impl Recorder<'_> {
             recorded.extend(copy.catalog.manifests().map(|manifest| manifest.object.clone()));
             recorded
         });
+        let is_wholly_listed = current.is_none();
         if let Some(current) = current {
             current.announced = announced;
-            own.set_aside_others(|other| is_namesake(other) && recorded.contains(&other.object));
-            listing.end_with_snapshots(own);
-            return Ok(false);
+        } else {
+            let namesakes = own.backups.iter().filter(|backup| is_namesake(&backup.manifest));
+            let with_own_snapshot =
+                BTreeSet::from_iter(namesakes.map(|backup| family_of(&backup.manifest)));
+            let is_wanted = |tag: &str| {
+                let family = family_in(tag);
+                // In a directory, segments whose family (see `tag`) has no snapshot were left by an
+                // earlier recorder. They are listed so that they get pruned.
+                let is_left_over = is_on_disk && !all.contains(family);
+                family == own_family || with_own_snapshot.contains(family) || is_left_over
+            };
+            let pages = own.add_segments(self.store, is_wanted).await?;
+            recorded.extend(own.recorded_objects(own.manifests()));
+            let cost = PER_REQUEST * u32::try_from(manifests + pages).unwrap_or(u32::MAX);
+            *listed =
+                Some(Listed { announced, expires: Instant::now() + cost.max(BUCKET_INTERVAL) });
         }
-        let namesakes = own.backups.iter().filter(|backup| is_namesake(&backup.manifest));
-        let with_own_snapshot =
-            BTreeSet::from_iter(namesakes.map(|backup| family_of(&backup.manifest)));
-        let is_wanted = |tag: &str| {
-            let family = family_in(tag);
-            // In a directory, segments whose family (see `tag`) has no snapshot were left by an
-            // earlier recorder. They are listed so that they get pruned.
-            let is_left_over = is_on_disk && !all.contains(family);
-            family == own_family || with_own_snapshot.contains(family) || is_left_over
-        };
-        let pages = own.add_segments(self.store, is_wanted).await?;
-        recorded.extend(own.recorded_objects(own.manifests()));
         own.set_aside_others(|other| is_namesake(other) && recorded.contains(&other.object));
-        let cost = PER_REQUEST * u32::try_from(manifests + pages).unwrap_or(u32::MAX);
-        *listed = Some(Listed { announced, expires: Instant::now() + cost.max(BUCKET_INTERVAL) });
-        listing.end(own);
-        Ok(true)
+        if is_wholly_listed {
+            listing.end(own);
+        } else {
+            listing.end_with_snapshots(own);
+        }
+        Ok(is_wholly_listed)
     }
 
     /// Removes the oldest history, as far as that is needed to store a segment of this size.
