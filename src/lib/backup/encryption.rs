@@ -10,6 +10,7 @@ use std::io::{self, Read as _, Write as _};
 use std::pin::Pin;
 use std::str::FromStr;
 
+use age::armor::ArmoredReader;
 use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use age_core::format::{FileKey, Stanza};
@@ -28,6 +29,8 @@ use crate::error::{Error, read_error};
 pub const ENCRYPTED: &str = ".age";
 /// The start of an encrypted file.
 const MAGIC: &[u8] = b"age-";
+/// The start of a file that `age --armor` has encrypted.
+const ARMOR: &str = "-----BEGIN AGE";
 const POST_QUANTUM: &str = "age1pq1";
 /// The type of the stanza that has a note. age ignores the stanzas that it does not know.
 const NOTE: &str = "etcd-operator-note";
@@ -60,8 +63,8 @@ impl FromStr for Identities {
                 let found = match line {
                     _ if line.starts_with("age1") => "a public key",
                     _ if line.starts_with("AGE-PLUGIN-") => "the key of a plugin",
-                    _ if line.starts_with("age-") || line.starts_with("-----BEGIN AGE") => {
-                        "encrypted, so decrypt it first with age -d"
+                    _ if line.starts_with("age-") || line.starts_with(ARMOR) => {
+                        "encrypted, so let age decrypt it, as in --identity <(age -d FILE)"
                     }
                     _ => "no private key of age",
                 };
@@ -220,10 +223,16 @@ impl Identities {
         stored: impl AsyncRead + Send + Unpin + 'a,
     ) -> Result<Box<dyn AsyncRead + Send + Unpin + 'a>, Error> {
         let mut reader = BufReader::new(stored);
-        if !reader.fill_buf().await.map_err(read_error)?.starts_with(MAGIC) {
+        let head = reader.fill_buf().await.map_err(read_error)?;
+        let binary: Box<dyn futures::AsyncBufRead + Send + Unpin + 'a> = if head.starts_with(MAGIC)
+        {
+            Box::new(reader.compat())
+        } else if head.starts_with(ARMOR.as_bytes()) {
+            Box::new(ArmoredReader::from_async_reader(reader.compat()))
+        } else {
             return Ok(Box::new(reader));
-        }
-        let header = Decryptor::new_async_buffered(reader.compat()).await;
+        };
+        let header = Decryptor::new_async_buffered(binary).await;
         let plain = header.and_then(|header| header.decrypt_async(self.keys()));
         Ok(Box::new(plain.map_err(|error| self.explain("the backup", error))?.compat()))
     }
@@ -362,6 +371,21 @@ mod tests {
             assert_eq!(note_of(&stored), note);
             assert_eq!(user.decrypt_bytes("", stored.into()).unwrap(), "data");
         }
+    }
+
+    #[tokio::test]
+    async fn an_armored_stream_is_decrypted() {
+        use age::armor::{ArmoredWriter, Format};
+        let user = Identities::generate();
+        let plain = vec![7; 200_000];
+        let mut armor = ArmoredWriter::wrap_output(Vec::new(), Format::AsciiArmor).unwrap();
+        armor.write_all(&encrypt(&user.recipients(), &plain, &[]).unwrap()).unwrap();
+        let stored = armor.finish().unwrap();
+        let mut read = Vec::new();
+        tokio::io::copy(&mut user.decrypt(&*stored).await.unwrap(), &mut read).await.unwrap();
+        assert!(read == plain);
+        let error = Identities::default().decrypt(&*stored).await.err().unwrap().to_string();
+        assert!(error.contains("--identity FILE"), "{error}");
     }
 
     #[test]

@@ -93,3 +93,25 @@ fn the_other_commands_leave_nothing_when_they_are_interrupted() {
         }
     }
 }
+
+#[test]
+#[ignore = "needs etcd"]
+fn restore_removes_the_work_of_a_killed_run_and_not_that_of_a_running_one() {
+    let backups = temp_dir();
+    let backup = encrypted_backup(&Cluster::start(1, &[]), backups.path());
+    let dir = temp_dir();
+    let mut command = Command::new(crate::operator_path());
+    command.args(["snapshot", "restore", "/dev/stdin", text(dir.path()), "--identity", KEY]);
+    let mut child = command.stdin(Stdio::piped()).spawn().unwrap();
+    let stored = fs::read(&backup).unwrap();
+    child.stdin.as_ref().unwrap().write_all(&stored[..stored.len() - 100]).unwrap();
+    wait_for("decrypted data", String::new, || has_written(&child, dir.path()).then_some(()));
+    let restore = ["restore", &backup, text(dir.path()), "--identity", KEY];
+    snapshot(&restore, 1, "restore-");
+
+    child.kill().unwrap();
+    child.wait().unwrap();
+    snapshot(&restore, 0, "");
+    let left = fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(Vec::from_iter(left), ["member"]);
+}

@@ -2,12 +2,12 @@
 //! only this test's stand-ins for the kubelet and the pods.
 
 use std::fs;
-use std::process::Command;
+use std::process::{Command, Output};
 
 use etcd_operator_test_etcd::Member;
 use serde_json::json;
 
-use super::harness::{command, damage, database, static_pods, text_of, write_keys};
+use super::harness::{command, count_keys, damage, database, static_pods, text_of, write_keys};
 use crate::keeper::common::{Bed, Node, port};
 
 /// `start NAME FLAG` starts a process of that name, which reports a SIGTERM.
@@ -18,11 +18,15 @@ const START: &str = r#"start() {
 
 /// Runs `recover` after a script that starts the node's processes.
 fn recover_beside(processes: &str, node: &Node, args: &[&str]) -> Result<String, String> {
+    text_of(&output_beside(processes, node, args))
+}
+
+fn output_beside(processes: &str, node: &Node, args: &[&str]) -> Output {
     let recover = command(node, args);
     let mut unshare = Command::new("unshare");
     unshare.args(["--map-root-user", "--pid", "--kill-child", "--mount-proc", "bash", "-c"]);
     unshare.arg(format!("{START}\n{processes}\n\"$0\" \"$@\""));
-    text_of(&unshare.arg(recover.get_program()).args(recover.get_args()).output().unwrap())
+    unshare.arg(recover.get_program()).args(recover.get_args()).output().unwrap()
 }
 
 /// An etcd that answers `/readyz` over TLS, in the place of the restarted API server.
@@ -91,4 +95,29 @@ fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_r
     let (_, start) = again.split_once("start it: ").unwrap();
     assert!(Command::new("sh").args(["-c", start]).status().unwrap().success());
     assert!(controller_manager.exists());
+}
+
+#[test]
+#[ignore = "needs etcd and root; long"]
+fn an_api_server_that_keeps_its_old_cache_makes_the_exit_code_3() {
+    let bed = Bed::new();
+    let mut node = bed.bootstrapped("cp1");
+    write_keys(&bed, &node, 0..20);
+    node.power_off();
+    damage(&database(&node));
+    node.start_keeper();
+    // It responds, and its process is out of the command's sight.
+    let secure_port = port();
+    let _stale = ready_server(secure_port);
+    let servers = format!("--etcd-servers={}", node.client());
+    let words = json!(["kube-apiserver", servers, format!("--secure-port={secure_port}")]);
+    let manifest = json!({"spec": {"containers": [{"command": words}]}});
+    fs::create_dir(static_pods(&node)).unwrap();
+    fs::write(static_pods(&node).join("kube-apiserver.yaml"), manifest.to_string()).unwrap();
+
+    let output = output_beside("start kubelet", &node, &["--yes"]);
+    let said = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(3), "{output:?}");
+    assert!(said.contains("Not restarted") && said.contains("Restart "), "{said}");
+    assert_eq!(count_keys(&bed, &node), 20);
 }

@@ -21,6 +21,9 @@ use super::misplaced::{MemberFlagParser, MisplacedFlags};
 use super::new_member;
 use super::read::{walk, write_snapshot};
 
+/// The start of a work directory's name.
+const WORK_PREFIX: &str = ".etcd-operator-restore-";
+
 #[derive(Args)]
 #[command(after_long_help = "Exit codes:
   0  The data directory was created
@@ -65,16 +68,19 @@ impl Restore {
         let data_dir = self.data_dir.as_deref().or(self.data_dir_flag.as_deref());
         let data_dir = data_dir.unwrap_or(Path::new(""));
         let exists = data_dir.exists();
+        // An existing directory may be a mount point.
+        let dir = if exists { data_dir } else { directory_of(data_dir) };
+        remove_abandoned_work(dir);
         if let Some(content) = exists.then(|| first_content(data_dir)).flatten() {
             return Err(SnapshotError::DataDirExists(content));
         }
-        // An existing directory may be a mount point.
-        let dir = if exists { data_dir } else { directory_of(data_dir) };
         // The work directory is on the target's disk, for the rename. It is removed in any case.
         let work = tempfile::Builder::new()
-            .prefix(".restore-")
+            .prefix(WORK_PREFIX)
             .tempdir_in(dir)
             .map_err(SnapshotError::file(dir))?;
+        // Some file systems cannot lock a directory. No other run removes it then either.
+        let _in_use = lock(work.path());
         let snapshot = work.path().join("snapshot.db");
         let data = work.path().join("data");
         let restore = new_member::parse(&self.flags, snapshot.clone())?;
@@ -160,6 +166,23 @@ async fn create_data_dir(restore: restore::Restore, data: PathBuf) -> Result<(),
     let (sender, result) = oneshot::channel();
     std::thread::spawn(move || sender.send(restore.create_data_dir(&data)));
     Ok(result.await.map_err(|_| SnapshotError::Interrupted)??)
+}
+
+/// Removes the work directories that killed runs have left, because they have the data in the clear.
+fn remove_abandoned_work(dir: &Path) {
+    for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(WORK_PREFIX)
+            && let Some(_abandoned) = lock(&path)
+        {
+            let _ = std::fs::remove_dir_all(path);
+        }
+    }
+}
+
+/// Locks a work directory until the result is dropped, or the process ends.
+fn lock(work: &Path) -> Option<std::fs::File> {
+    std::fs::File::open(work).ok().filter(|dir| dir.try_lock().is_ok())
 }
 
 /// An entry that shows the directory to be in use, or the path itself if that is no directory.
