@@ -24,7 +24,8 @@ const QUESTIONS: [&str; 13] = [
 ];
 
 /// The other files that may ask, each with the reason.
-const EXCEPTIONS: [(&str, &str); 14] = [
+const EXCEPTIONS: [(&str, &str); 15] = [
+    ("src/lib/api/workers.rs", "selects the nodes before there is a mode"),
     ("src/lib/api/cluster/spec.rs", "defines the fields"),
     ("src/lib/api/member/spec.rs", "defines the fields"),
     ("src/pods/controller/cluster/observe/outline.rs", "copies the fields"),

@@ -99,11 +99,9 @@ pub(crate) fn lost<'a>(
 ) -> Option<(&'a Seat, &'a ListedMember)> {
     let is_long =
         |since: Option<Timestamp>| since.is_some_and(|at| o.now.since(at) >= o.replace_after);
-    // The member of a Node that was deleted by mistake still responds. In an adopted cluster,
-    // kubeadm adds the successor.
+    // The member of a Node that was deleted by mistake still responds.
     let is_given_up = |seat: &Seat, m: &ListedMember| {
         seat.is_node_deleted
-            && o.kubeadm.is_none()
             && m.health == EtcdHealth::Unknown
             && seat.down_since.is_some()
             && !may_be_back_soon(o, seat, m)
