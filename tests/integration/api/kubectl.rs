@@ -246,7 +246,7 @@ fn a_recording_reaches_the_present_only_while_its_agent_runs(admin: &User) {
         "apiVersion": "etcd.database.coreos.com/v1beta2",
         "kind": "EtcdBackup",
         "metadata": {"name": "default", "namespace": NAMESPACE},
-        "spec": {"clusterName": "c", "continuous": {}},
+        "spec": {"clusterName": "c", "continuous": {}, "node": {"copies": 1}},
     }));
     // The report cannot grow too old, however long the test takes.
     let (past, future) = ("2020-01-01T00:00:00Z", "2100-01-01T00:00:00Z");
