@@ -417,7 +417,7 @@ spec:
                 type: boolean
               unencrypted:
                 description: |-
-                  Allows backups without encryption in the object store. Whoever can read them has every
+                  Allows backups without encryption in the object store. Anyone who can read them has every
                   Secret of the cluster. If false, an EtcdBackup without recipients is refused, unless the
                   newest backup under its prefix is unencrypted too. The recipients of the EtcdCluster still
                   apply.
@@ -597,6 +597,68 @@ spec:
                 description: Start time of the newest backup, in RFC 3339 format.
                 nullable: true
                 type: string
+              lost:
+                description: |-
+                  The newest backup, if it was deleted from its object store. It still decides whether the
+                  next backup may be unencrypted.
+                nullable: true
+                properties:
+                  address:
+                    description: |-
+                      URL of the copy's prefix in an object store, with the store's endpoint, region and account.
+                      `etcd-operator rebuild`, `recover` and `snapshot` accept it.
+                    type: string
+                  ambiguity:
+                    description: Human-readable reason why the latest state in the same location is ambiguous, with the action to take.
+                    type: string
+                  bytes:
+                    description: Size of the stored backup in bytes.
+                    format: int64
+                    type: integer
+                  clusterID:
+                    description: ID of the etcd cluster, in hexadecimal.
+                    type: string
+                  dbBytes:
+                    description: Size of the database in bytes.
+                    format: int64
+                    type: integer
+                  etcdVersion:
+                    description: Version of etcd from which the backup was taken.
+                    type: string
+                  kept:
+                    description: Number of this EtcdBackup's backups now in the same location. Absent if unknown.
+                    format: int64
+                    nullable: true
+                    type: integer
+                  node:
+                    description: Name of the node that stores the copy. Empty if the copy is in an object store.
+                    type: string
+                  notCleared:
+                    description: Human-readable reason why older backups could not be deleted.
+                    type: string
+                  path:
+                    description: Path of the backup on the node, or its URL in an object store.
+                    type: string
+                  revision:
+                    description: Revision up to which the backup contains all writes.
+                    format: int64
+                    type: integer
+                  sha256:
+                    description: SHA-256 (hexadecimal) of the stored backup.
+                    type: string
+                  time:
+                    description: Start time of the backup, in RFC 3339 format.
+                    type: string
+                required:
+                - bytes
+                - clusterID
+                - dbBytes
+                - etcdVersion
+                - path
+                - revision
+                - sha256
+                - time
+                type: object
               message:
                 description: Human-readable result of the last run, with the action to take, if any.
                 type: string
@@ -694,6 +756,9 @@ spec:
                       format: int64
                       nullable: true
                       type: integer
+                    copyError:
+                      description: Human-readable reason why the older history cannot be copied from another node.
+                      type: string
                     limitBytes:
                       description: Bytes that it may use now. That is less than `capBytes` while the disk is nearly full.
                       format: int64

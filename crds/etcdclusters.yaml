@@ -115,11 +115,25 @@ spec:
                 x-kubernetes-validations:
                 - message: 'recipients: the key in identitySecret is itself inside the backups, and is lost with the cluster; add a second recipient, whose private key you keep elsewhere'
                   rule: '!has(self.identitySecret) || self.recipients.exists(key, key != self.recipients[0])'
+              backupKeyRecipients:
+                description: |-
+                  Public keys of age to which the control plane's keys may be encrypted, in addition to those
+                  of `backupEncryption`. An EtcdBackup with its own `spec.encryption` gets the keys only for
+                  those of its recipients that this cluster names. `kubectl etcd offsite` adds your key here.
+                items:
+                  maxLength: 2048
+                  type: string
+                maxItems: 16
+                type: array
+                x-kubernetes-validations:
+                - message: 'spec.backupKeyRecipients: each must be a public key that starts with age1, as age-keygen -y FILE prints it'
+                  rule: self.all(key, key.matches('^age1(pq1)?[02-9ac-hj-np-z]{58,}$'))
               backupKeys:
                 description: |-
                   Saves the control plane's keys with every encrypted EtcdBackup of this cluster: the CAs, the
-                  service accounts' keys and the encryption configuration. They are encrypted on their node to
-                  the recipients of those EtcdBackups, except any whose private key is in an `identitySecret`.
+                  service accounts' keys and the encryption configuration. They are encrypted on their node, and
+                  only to recipients that are in `backupEncryption` or `backupKeyRecipients`. A recipient whose
+                  private key is in an `identitySecret` is left out.
                 type: boolean
               defaultBackup:
                 description: |-
@@ -337,7 +351,8 @@ spec:
                     additionalProperties:
                       type: string
                     description: |-
-                      Labels that a node must have to run a member. Defaults to the control-plane nodes. The key
+                      Labels that a node must have to run a member. Defaults to the control-plane nodes, and
+                      after a pivot also the workers with the label `node-role.kubernetes.io/etcd`. The key
                       `node-role.kubernetes.io/master` is read as `node-role.kubernetes.io/control-plane`, for
                       which the empty value matches any.
                     type: object
@@ -543,6 +558,20 @@ spec:
                 default: ''
                 description: Version of etcd that all members run.
                 type: string
+              deadline:
+                description: The timer that ends the current wait, if one is running.
+                nullable: true
+                properties:
+                  next:
+                    description: Human-readable description of what the operator does then.
+                    type: string
+                  time:
+                    description: Time at which the timer runs out, in RFC 3339 format. The wait may end sooner.
+                    type: string
+                required:
+                - next
+                - time
+                type: object
               defaultBackup:
                 description: |-
                   State of the EtcdBackup `default`: Pending or Created. It stays Created if the EtcdBackup is
@@ -711,6 +740,12 @@ spec:
                     node:
                       default: ''
                       description: Name of the node that runs the member. Empty if it is none of this cluster's nodes.
+                      type: string
+                    restartDeadline:
+                      description: |-
+                        Time at which the member's restart is overdue, in RFC 3339 format. Set only while the member
+                        is down because the operator restarts it, which is no fault until then.
+                      nullable: true
                       type: string
                     role:
                       description: |-

@@ -220,11 +220,11 @@ spec:
                         - snapshot
                         type: object
                       dbBytes:
-                        description: Size of the uncompressed snapshot in bytes.
+                        description: Size of the uncompressed snapshot in bytes, or 0 for the snapshot of another tool.
                         format: int64
                         type: integer
                       dbSha256:
-                        description: SHA-256 (hexadecimal) of the database.
+                        description: SHA-256 (hexadecimal) of the database, or empty for the snapshot of another tool.
                         type: string
                       recipients:
                         description: Public keys to which the backup is encrypted.
@@ -426,6 +426,12 @@ spec:
                     clusterUID:
                       description: The `metadata.uid` of the EtcdCluster.
                       type: string
+                    copyFrom:
+                      description: |-
+                        IP address and port of another node's agent, whose copy starts earlier. This node replaces
+                        its own copy with that one, and continues it.
+                      nullable: true
+                      type: string
                     evictionPercent:
                       description: |-
                         Percentage of its ephemeral storage that the Node does not count as allocatable, which
@@ -436,6 +442,11 @@ spec:
                     name:
                       description: Name of the EtcdBackup.
                       type: string
+                    offer:
+                      description: |-
+                        Whether another node wants this copy. The agent then serves it to the clients of etcd, on
+                        the member's address and the seat's `probePort`.
+                      type: boolean
                     sizeLimit:
                       description: Most disk space that the copy may use, in bytes. Defaults to a tenth of the file system.
                       format: int64
@@ -562,11 +573,11 @@ spec:
                         - snapshot
                         type: object
                       dbBytes:
-                        description: Size of the uncompressed snapshot in bytes.
+                        description: Size of the uncompressed snapshot in bytes, or 0 for the snapshot of another tool.
                         format: int64
                         type: integer
                       dbSha256:
-                        description: SHA-256 (hexadecimal) of the database.
+                        description: SHA-256 (hexadecimal) of the database, or empty for the snapshot of another tool.
                         type: string
                       recipients:
                         description: Public keys to which the backup is encrypted.
@@ -1729,6 +1740,9 @@ spec:
                       format: int64
                       nullable: true
                       type: integer
+                    copyError:
+                      description: Human-readable reason why the older history cannot be copied from another node.
+                      type: string
                     limitBytes:
                       description: Bytes that it may use now. That is less than `capBytes` while the disk is nearly full.
                       format: int64

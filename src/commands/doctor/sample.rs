@@ -64,8 +64,15 @@ impl Watched {
 pub(crate) fn member(entry: client::Member, responding: &[&Watched], now: Timestamp) -> Member {
     let client::Member { id, name, peer_urls, is_learner, .. } = entry;
     let health = EtcdHealth::Unknown;
-    let mut member =
-        Member::new(ListedMember { id, name, peer_urls, is_learner, health, is_slow: false });
+    let mut member = Member::new(ListedMember {
+        id,
+        name,
+        peer_urls,
+        is_learner,
+        health,
+        is_slow: false,
+        has_api_server: false,
+    });
     let mut all_metrics = responding.iter().filter_map(|other| other.last.metrics.as_ref());
     member.is_connected = all_metrics.any(|metrics| metrics.active_peers.contains(&id));
     let Some(watched) = responding.iter().find(|watched| watched.id() == id) else { return member };

@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::encryption::{Identities, seal};
 use crate::error::{Error, FailureReason, store};
-use crate::location::names_snapshot;
 use crate::manifest::{Manifest, Name};
 use crate::store::Store;
 use client::GOOGLE_ENDPOINT;
@@ -130,19 +129,6 @@ impl Bucket {
             Store::objects(objects, dir.iter().cloned().collect()).manifest(&name).await?;
         self.store()?.check_confidential(&manifest.recipients)?;
         Ok((manifest, url))
-    }
-
-    /// Like [`Self::signed`], for the snapshot of another tool, which has no manifest. Returns `None`
-    /// if the path is a prefix, or has the name of a backup.
-    ///
-    /// # Errors
-    /// When the store does not respond, or is reached without TLS.
-    pub async fn signed_snapshot(&self, valid: Duration) -> Result<Option<String>, Error> {
-        if !names_snapshot(self).await? {
-            return Ok(None);
-        }
-        self.store()?.check_confidential(&[])?;
-        self.signed_url(valid).await.map(Some)
     }
 
     /// Whether the store says that a backup's data, or its manifest, is not under this prefix. A store

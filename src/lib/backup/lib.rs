@@ -38,7 +38,7 @@ pub use encryption::{ENCRYPTED, Identities, check_recipients};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
 pub use job::{Job, Sharing};
-pub use location::{Address, AddressError, BucketUrl, Location, Stored};
+pub use location::{Address, AddressError, BucketUrl, Location, Stored, signed_snapshot};
 pub use manifest::{ClusterLineage, DATA, FORMAT, MANUAL_RUN, Manifest, Name, is_data};
 pub use plain::{Expected, UnpackError, make_plain, manifest_beside, unpack, write_plain};
 pub use progress::{Progress, Stage, Transfer, counted};

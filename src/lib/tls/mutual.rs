@@ -1,5 +1,5 @@
 //! TLS between two clients of one etcd. Each end presents its client certificate, which has no
-//! address in it, and accepts any certificate that etcd's CA has issued for a client.
+//! address in it, and accepts exactly the certificates that etcd accepts from a client.
 
 use std::sync::Arc;
 
@@ -14,6 +14,7 @@ use rustls::{
 use crate::{Revoked, Roots, TlsError, Usage};
 
 /// The configurations of both ends, from the CA, and this end's certificate and key, in PEM.
+/// `allowed_hosts` is etcd's `--client-cert-allowed-hostname`; an empty list allows every name.
 ///
 /// # Errors
 /// If they cannot be used.
@@ -21,8 +22,9 @@ pub fn between_clients(
     ca: &[u8],
     (certificate, key): (&[u8], &[u8]),
     revoked: Revoked,
+    allowed_hosts: Vec<String>,
 ) -> Result<(ClientConfig, ServerConfig), TlsError> {
-    let verifier = Arc::new(Verifier { roots: Roots::from_pem(ca)?, revoked });
+    let verifier = Arc::new(Verifier { roots: Roots::from_pem(ca)?, revoked, allowed_hosts });
     let server = ServerConfig::builder_with_provider(Arc::new(crate::provider()))
         .with_safe_default_protocol_versions()?
         .with_client_cert_verifier(Arc::<Verifier>::clone(&verifier))
@@ -34,6 +36,7 @@ pub fn between_clients(
 struct Verifier {
     roots: Roots,
     revoked: Revoked,
+    allowed_hosts: Vec<String>,
 }
 
 impl Verifier {
@@ -44,6 +47,10 @@ impl Verifier {
         now: UnixTime,
     ) -> Result<(), Error> {
         self.roots.verify(leaf, intermediates, Usage::Client, now)?;
+        let hosts = &self.allowed_hosts;
+        if !hosts.is_empty() && !hosts.iter().any(|host| crate::has_name(leaf, host)) {
+            return Err(CertificateError::NotValidForName.into());
+        }
         if intermediates.iter().chain([leaf]).any(|sent| self.revoked.contains(sent)) {
             return Err(CertificateError::Revoked.into());
         }
@@ -120,5 +127,33 @@ impl ClientCertVerifier for Verifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         crate::schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
+
+    use super::*;
+
+    #[test]
+    fn a_certificate_without_a_name_that_etcd_allows_is_refused() {
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        params.distinguished_name.push(rcgen::DnType::CommonName, "ca");
+        let ca = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+        let params = CertificateParams::new(["backup.test".to_owned()]).unwrap();
+        let leaf = params.signed_by(&KeyPair::generate().unwrap(), &ca).unwrap();
+        for (allowed, is_accepted) in
+            [(&[][..], true), (&["backup.test"], true), (&["api.test"], false)]
+        {
+            let verifier = Verifier {
+                roots: Roots::from_pem(ca.pem().as_bytes()).unwrap(),
+                revoked: Revoked::default(),
+                allowed_hosts: allowed.iter().map(ToString::to_string).collect(),
+            };
+            let verified = verifier.verify(leaf.der(), &[], UnixTime::now());
+            assert_eq!(verified.is_ok(), is_accepted, "{allowed:?}: {verified:?}");
+        }
     }
 }

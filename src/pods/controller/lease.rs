@@ -301,7 +301,9 @@ impl Elector {
     /// `previous` is the spec that is renewed.
     fn spec(&self, previous: Option<&LeaseSpec>) -> LeaseSpec {
         let now = MicroTime(clock::now().to_jiff().unwrap_or_default());
-        let acquired = previous.and_then(|spec| spec.acquire_time.clone());
+        // After a step of the clock, each report would otherwise seem older than the term.
+        let acquired =
+            previous.and_then(|spec| spec.acquire_time.clone()).filter(|at| at.0 <= now.0);
         LeaseSpec {
             holder_identity: Some(self.holder.clone()),
             lease_duration_seconds: i32::try_from(self.times.duration.as_secs()).ok(),

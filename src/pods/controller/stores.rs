@@ -59,7 +59,7 @@ async fn sign_snapshot(
         return Ok(None);
     }
     let bucket = configure(context, path).await?;
-    Ok(bucket.signed_snapshot(SIGNED_FOR).await?.map(|url| without_manifest(bucket, url)))
+    Ok(backup::signed_snapshot(&bucket, SIGNED_FOR).await?.map(|url| without_manifest(bucket, url)))
 }
 
 /// Signs what [`find_backup`] has found at `url`. Without a bucket the backup is on the node itself.

@@ -18,7 +18,7 @@ fn leave_gap(fixture: &Fixture) {
     // This command waits until the present is recorded.
     plugin(fixture, "history -A", 0, &[]);
     patch_backup(fixture, &json!({"suspend": true}));
-    let recording = || status(fixture, "etcdbackup", "default")["recordings"][0].take();
+    let recording = || status(fixture, "etcdbackup", "default")["recordings"][0].clone();
     fixture.until("the recorder has stopped", LIMIT, || {
         let member = run(fixture, &format!("get etcdmembers -n {NAMESPACE} -o json"));
         let member: serde_json::Value = serde_json::from_str(&member).unwrap();
@@ -32,7 +32,7 @@ fn leave_gap(fixture: &Fixture) {
     space::compact(fixture, compacted);
     patch_backup(fixture, &json!({"suspend": false}));
     fixture.until("a window after the gap", LIMIT, || {
-        let windows = recording()["windows"].take();
+        let windows = recording()["windows"].clone();
         let last = windows.as_array().and_then(|windows| windows.last());
         last.is_some_and(|window| window["firstRevision"].as_i64() >= Some(compacted))
     });

@@ -54,17 +54,23 @@ impl Observed {
         if self.agents.on(name, self.now) != Agent::Down {
             return None;
         }
+        if let Some(cause) = self.agent_pod_causes.get(name) {
+            return Some(cause.clone());
+        }
+        // With a selector of its own, the agent need not run by either label. Such a node may be a
+        // worker, to which the label would give the datastore's keys.
+        let spec = &self.cluster.spec;
+        let needs_label = Mode::of_spec(spec).is_datastore
+            && spec.pod.iter().all(|pod| pod.node_selector.is_empty());
         let has_label = |label| node.is_none_or(|node| node.labels().contains_key(label));
-        if !has_label(CONTROL_PLANE_LABEL) && !has_label(MEMBER_LABEL) {
+        if needs_label && !has_label(CONTROL_PLANE_LABEL) && !has_label(MEMBER_LABEL) {
             let label = self.label_for(member);
             return Some(format!(
                 "its Node lacks the label {label}; run `kubectl label node {name} {label}=`"
             ));
         }
         let namespace = self.cluster.namespace().unwrap_or_default();
-        Some(self.agent_pod_causes.get(name).cloned().unwrap_or_else(|| {
-            format!("it has no pod; see `kubectl -n {namespace} describe daemonset {AGENT}`")
-        }))
+        Some(format!("it has no pod; see `kubectl -n {namespace} describe daemonset {AGENT}`"))
     }
 
     /// A worker must not be made a control-plane node.

@@ -96,7 +96,11 @@ impl<'a> Longest<'a> {
     /// Whether nothing is lost with the other copy, however old.
     fn can_replace(&self, other: &Recording) -> bool {
         let ever = Copies { window: Duration::MAX, ..self.copies };
-        other.ambiguity.is_empty() && ever.only_in(other, |it| it.node == self.copy.node).is_empty()
+        // A recorder that is behind may never get the changes that the other has recorded meanwhile.
+        let is_up_to_date = other.windows.is_empty() || self.copy.is_current(self.copies.now);
+        is_up_to_date
+            && other.ambiguity.is_empty()
+            && ever.only_in(other, |it| it.node == self.copy.node).is_empty()
     }
 }
 
@@ -149,6 +153,8 @@ mod tests {
         assert_eq!(decide(&[old(), late()]), (true, Some(true)));
         let failing = Recording { copy_error: "refused".into(), ..late() };
         assert_eq!(decide(&[old(), failing]), (true, Some(false)));
+        let behind = Recording { reason: "CatchingUp".into(), ..old() };
+        assert!(!decide(&[behind, late()]).0);
         let with_gap = copy("cp1", &[(1000, 4920), (4950, 4990)]);
         assert_eq!(decide(&[with_gap, late()]), (false, Some(false)));
     }

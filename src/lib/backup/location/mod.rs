@@ -11,6 +11,7 @@ mod tests;
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::io::AsyncRead;
 
@@ -303,10 +304,18 @@ async fn in_bucket(bucket: Bucket) -> Result<Kind, Error> {
     }
 }
 
-/// Whether a path in a bucket is an object that does not have the name of a backup.
-pub(crate) async fn names_snapshot(bucket: &Bucket) -> Result<bool, Error> {
+/// Like [`Bucket::signed`], for the snapshot of another tool, which has no manifest. Returns `None`
+/// if the path is a prefix, or has the name of a backup.
+///
+/// # Errors
+/// When the store does not respond, or is reached without TLS.
+pub async fn signed_snapshot(bucket: &Bucket, valid: Duration) -> Result<Option<String>, Error> {
     let kind = in_bucket(bucket.clone()).await?;
-    Ok(matches!(kind, Kind::Object(_, file) if Name::parse(&file).is_none()))
+    if !matches!(kind, Kind::Object(_, file) if Name::parse(&file).is_none()) {
+        return Ok(None);
+    }
+    bucket.store()?.check_confidential(&[])?;
+    bucket.signed_url(valid).await.map(Some)
 }
 
 fn store_of(bucket: &Bucket) -> Result<Store, Error> {

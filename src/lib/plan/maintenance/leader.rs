@@ -32,7 +32,10 @@ fn on_request(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 /// twice. Nothing is waited for, and only relays repeat the writes that a transfer drops.
 fn to_api_server(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let (seat, leader) = seated(o, members).find(|(_, member)| leads(member))?;
-    let is_wanted = leader.has_api_server || o.spec.leader.as_ref() == Some(&seat.node);
+    // The API server of a control-plane node may only be restarting.
+    let is_on_worker = o.nodes.iter().any(|node| node.name == seat.node && node.is_worker);
+    let is_wanted =
+        !is_on_worker || leader.has_api_server || o.spec.leader.as_ref() == Some(&seat.node);
     let mut transfers = o.leader_returned_at.into_iter().chain(o.leader_moved_at);
     if is_wanted || !o.all_relayed || transfers.any(|at| o.now.since(at) < COOLDOWN) {
         return None;

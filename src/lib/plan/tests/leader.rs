@@ -90,6 +90,7 @@ fn nothing_hands_the_leadership_to_a_slow_disk() {
 fn with_worker(worker: usize) -> Observed {
     let mut o = Observed { all_relayed: true, ..slow(&[]) };
     (1..=3).for_each(|n| member(&mut o, n).has_api_server = n != worker);
+    o.nodes[worker - 1].is_worker = true;
     o
 }
 
@@ -120,6 +121,13 @@ fn a_leader_on_a_worker_hands_over_only_to_a_steady_member_and_waits_for_none() 
         flaw(&mut o, 3);
         assert_eq!(plan(&o), Plan::Done, "{index}");
     }
+}
+
+#[test]
+fn a_leader_on_a_control_plane_node_stays_while_its_api_server_restarts() {
+    let mut o = with_worker(1);
+    o.nodes[0].is_worker = false;
+    assert_eq!(plan(&o), Plan::Done);
 }
 
 #[test]

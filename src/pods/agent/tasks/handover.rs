@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,6 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::context::MemberContext;
+use crate::relay::Relay;
 use crate::task::Task;
 
 /// The other agent gets its request at about the same time, and may not listen yet.
@@ -52,7 +53,7 @@ impl Offer {
             self.task.cancel();
             self.id = id;
         }
-        self.task.run(context, &self.id, serve(address, owners, context.paths().pki()));
+        self.task.run(context, &self.id, serve(address, owners, Access::of(context)));
     }
 }
 
@@ -62,16 +63,16 @@ impl Drop for Offer {
     }
 }
 
-async fn serve(address: SocketAddr, owners: Vec<Owner>, pki: PathBuf) -> io::Result<()> {
+async fn serve(address: SocketAddr, owners: Vec<Owner>, access: Access) -> io::Result<()> {
     let listener = TcpListener::bind(address).await.inspect_err(|error| {
         tracing::warn!(%address, %error, "cannot serve a continuous backup to another node");
     })?;
     let next = async |listener: TcpListener| Some((listener.accept().await.ok()?.0, listener));
-    let (owners, pki) = (&owners, &pki);
+    let (owners, access) = (&owners, &access);
     let answers = futures::stream::unfold(listener, next).for_each_concurrent(
         MOST_CONNECTIONS,
         |stream| async move {
-            if let Err(error) = answer(stream, owners, pki).await {
+            if let Err(error) = answer(stream, owners, access).await {
                 tracing::info!(%error, "failed to serve a continuous backup to another node");
             }
         },
@@ -81,8 +82,8 @@ async fn serve(address: SocketAddr, owners: Vec<Owner>, pki: PathBuf) -> io::Res
 }
 
 /// The client sends the length of the EtcdBackup's name in one byte, and that name.
-async fn answer(stream: TcpStream, owners: &[Owner], pki: &Path) -> io::Result<()> {
-    let (_, acceptor) = tls(pki)?;
+async fn answer(stream: TcpStream, owners: &[Owner], access: &Access) -> io::Result<()> {
+    let (_, acceptor) = access.tls()?;
     let request = async {
         let mut stream = acceptor.accept(stream).await?;
         let mut name = vec![0; stream.read_u8().await?.into()];
@@ -101,6 +102,8 @@ pub(super) struct Fetch {
     pub(super) source: String,
     download: Task<Arc<Received>>,
     install: Task<()>,
+    /// The wait before the next download.
+    pause: Duration,
 }
 
 /// How far a [`Fetch`] has come.
@@ -114,7 +117,7 @@ pub(super) enum Progress {
 
 impl Fetch {
     pub(super) fn new(source: String) -> Self {
-        Self { source, download: Task::default(), install: Task::default() }
+        Self { source, download: Task::default(), install: Task::default(), pause: Duration::ZERO }
     }
 
     pub(super) fn is_installing(&self) -> bool {
@@ -123,18 +126,18 @@ impl Fetch {
 
     /// `stop_recorder` is called before the own copy is replaced.
     pub(super) fn reconcile(
-        &self,
+        &mut self,
         context: &MemberContext,
         owner: Owner,
         space: DiskReserve,
         stop_recorder: impl FnOnce(),
     ) -> Progress {
-        let Self { source, download, install } = self;
-        let pause = download.outcome(source).map_or(Duration::ZERO, |_| RETRY_INTERVAL);
-        let (address, pki) = (source.clone(), context.paths().pki());
+        let Self { source, download, install, pause } = self;
+        let delay = download.outcome(source).map_or(*pause, |_| RETRY_INTERVAL);
+        let (address, access) = (source.clone(), Access::of(context));
         let work = async move {
-            clock::sleep(pause).await;
-            fetch(&address, owner, &pki, &space).await.map(Arc::new)
+            clock::sleep(delay).await;
+            fetch(&address, owner, &access, &space).await.map(Arc::new)
         };
         let received = match download.run(context, source, work) {
             None => return Progress::Downloading,
@@ -147,7 +150,13 @@ impl Fetch {
         match install.run_once(context, source, async move { received.install().await }) {
             None => Progress::Installing,
             Some(Ok(())) => Progress::Done,
-            Some(Err(why)) => Progress::Failed(format!("cannot store the copy of {source}: {why}")),
+            Some(Err(why)) => {
+                // The installation has moved some of the files, so the next one needs all again.
+                download.cancel();
+                install.cancel();
+                *pause = RETRY_INTERVAL;
+                Progress::Failed(format!("cannot store the copy of {source}: {why}"))
+            }
         }
     }
 }
@@ -161,7 +170,7 @@ impl Drop for Fetch {
 async fn fetch(
     source: &str,
     owner: Owner,
-    pki: &Path,
+    access: &Access,
     space: &DiskReserve,
 ) -> io::Result<Received> {
     let address: SocketAddr = source.parse().map_err(io::Error::other)?;
@@ -179,7 +188,7 @@ async fn fetch(
             "no connection; open TCP port {port} between the members' nodes, and check the agent there"
         ))
     })?;
-    let (connector, _) = tls(pki)?;
+    let (connector, _) = access.tls()?;
     let handshake =
         clock::within(HANDSHAKE_TIMEOUT, connector.connect(address.ip().into(), stream));
     let mut stream = handshake.await.ok_or(io::ErrorKind::TimedOut)??;
@@ -191,17 +200,39 @@ async fn fetch(
     Ok(received)
 }
 
-/// Reads the certificate for each connection, because it may have been renewed.
-fn tls(pki: &Path) -> io::Result<(TlsConnector, TlsAcceptor)> {
-    let Tls { ca, cert, key } = Tls::read(pki)?;
-    let revoked = match std::fs::read(pki.join(CRL_FILE)) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Revoked::default(),
-        list => Revoked::parse(&list?)
-            .ok_or_else(|| io::Error::other("etcd's list of revoked certificates is invalid"))?,
-    };
-    let (client, server) =
-        between_clients(&ca, (&cert, &key), revoked).map_err(io::Error::other)?;
-    Ok((Arc::new(client).into(), Arc::new(server).into()))
+/// What etcd demands of its clients, and each end therefore of the other.
+struct Access {
+    pki: PathBuf,
+    /// The relay enforces the same names. If they cannot be read, every connection fails.
+    allowed_hosts: Result<Vec<String>, String>,
+}
+
+impl Access {
+    fn of(context: &MemberContext) -> Self {
+        let relay = Relay::new(context.args(), context.cluster()).config();
+        let allowed_hosts = match relay {
+            Ok(config) => {
+                Ok(config.map(|it| it.tls.client_cert_allowed_hostname).unwrap_or_default())
+            }
+            Err(problem) => Err(problem.to_string()),
+        };
+        Self { pki: context.paths().pki(), allowed_hosts }
+    }
+
+    /// Reads the certificate for each connection, because it may have been renewed.
+    fn tls(&self) -> io::Result<(TlsConnector, TlsAcceptor)> {
+        let Tls { ca, cert, key } = Tls::read(&self.pki)?;
+        let revoked = match std::fs::read(self.pki.join(CRL_FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Revoked::default(),
+            list => Revoked::parse(&list?).ok_or_else(|| {
+                io::Error::other("etcd's list of revoked certificates is invalid")
+            })?,
+        };
+        let hosts = self.allowed_hosts.clone().map_err(io::Error::other)?;
+        let (client, server) =
+            between_clients(&ca, (&cert, &key), revoked, hosts).map_err(io::Error::other)?;
+        Ok((Arc::new(client).into(), Arc::new(server).into()))
+    }
 }
 
 pub(super) fn owner(context: &MemberContext, backup: &str, cluster_uid: &str) -> Owner {

@@ -121,7 +121,7 @@ impl Recorders {
 
     fn fetch(&mut self, context: &MemberContext, config: &Config) -> Progress {
         let Request { backup, cluster_uid, .. } = &config.request;
-        let Some(fetch) = self.fetches.get(backup) else { return Progress::Done };
+        let Some(fetch) = self.fetches.get_mut(backup) else { return Progress::Done };
         let owner = handover::owner(context, backup, cluster_uid);
         let space = DiskReserve::new(owner.dir.clone(), config.threshold);
         fetch.reconcile(context, owner, space, || drop(self.running.remove(backup)))
