@@ -5,7 +5,7 @@
 
 use crate::base::quorum::is_healthy;
 use crate::base::seated;
-use crate::{AgentView, Etcd, Node, NodeName, Observed, Readiness};
+use crate::{Etcd, Node, NodeName, Observed, Readiness};
 
 /// The smallest size that tolerates the loss of a node. Whether more members are worth their slower
 /// writes is the user's decision.
@@ -23,14 +23,15 @@ pub fn larger_size(o: &Observed, labeled: &[NodeName]) -> Option<u32> {
     let has_member = |node: &Node| {
         seated(o, members).any(|(seat, member)| seat.node == node.name && is_healthy(member))
     };
+    // A report that has come back with a backup names the members of another cluster.
     let serves_api = |node: &Node| {
-        o.api_servers.iter().any(|server| server.node == node.name && !server.lists.is_empty())
+        let mut servers = o.api_servers.iter().filter(|server| server.node == node.name);
+        servers.any(|server| members.iter().any(|member| server.lists.contains(&member.id)))
     };
     // The size never falls, so a node that is down or leaving does not count. A node with a wrong
     // address does, so that the status names that cause instead of calling one member healthy.
     let has_joined = |node: &Node| {
         (serves_api(node) || labeled.contains(&node.name))
-            && node.agent == AgentView::Fresh
             && node.readiness != Readiness::NotReady
             && !node.cordoned
     };

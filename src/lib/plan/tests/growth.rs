@@ -7,6 +7,8 @@ use crate::membership::growth::larger_size;
 fn control_plane(size: u32, nodes: usize) -> Observed {
     let mut o = after_the_pivot(size);
     o.nodes.truncate(nodes);
+    // The agent of a node without a seat is sent no nonce that it could echo.
+    o.nodes.iter_mut().skip(size as usize).for_each(|node| node.agent = AgentView::Silent);
     let api_server = |n| ApiServer { node: name(n), lists: vec![id(1)], is_relayed: true };
     o.api_servers = (1..=nodes).map(api_server).collect();
     o
@@ -33,7 +35,7 @@ fn a_node_that_is_down_or_leaving_does_not_count() {
     let changes: [fn(&mut Observed); 5] = [
         |o| o.nodes[1].readiness = Readiness::NotReady,
         |o| o.nodes[1].cordoned = true,
-        |o| o.nodes[1].agent = AgentView::Silent,
+        |o| o.api_servers[1].lists = vec![id(9)],
         |o| o.api_servers[1].lists.clear(),
         |o| o.api_servers.truncate(1),
     ];
