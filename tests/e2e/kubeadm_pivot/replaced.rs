@@ -51,7 +51,9 @@ fn delete_shop(admin: &Admin) {
 fn replace(admin: &Admin, old: &Node, staying: &[Node], new: &Node) {
     let page = Runbook::of_manual(&admin.fixture, "scaling.md").section("Replace a node");
     let script = page.script().replace("cp1", &old.name);
-    let [reset, delete, wait @ ..] = &Vec::from_iter(script.lines())[..] else {
+    let [reset, delete, wait @ ..] =
+        &Vec::from_iter(script.lines().filter(|line| !line.is_empty()))[..]
+    else {
         panic!("{script}")
     };
     let workstation = &staying[0];

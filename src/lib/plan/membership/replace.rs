@@ -99,25 +99,30 @@ pub(crate) fn lost<'a>(
 ) -> Option<(&'a Seat, &'a ListedMember)> {
     let is_long =
         |since: Option<Timestamp>| since.is_some_and(|at| o.now.since(at) >= o.replace_after);
-    // The member of a Node that was deleted by mistake still responds.
-    let is_given_up = |seat: &Seat, m: &ListedMember| {
-        seat.is_node_deleted
-            && m.health == EtcdHealth::Unknown
-            && seat.down_since.is_some()
-            && !may_be_back_soon(o, seat, m)
-    };
     let is_lost = |(seat, m): &(&Seat, &ListedMember)| {
         !is_healthy(m) && is_long(seat.down_since) && is_long(seat.away_since)
-            || is_given_up(seat, m)
+            || is_given_up(seat, m) && !may_be_back_soon(o, seat, m)
     };
     voters(o, members).filter(is_lost).min_by_key(|(seat, _)| &seat.node)
+}
+
+/// The member of a Node that was deleted by mistake still responds.
+fn is_given_up(seat: &Seat, member: &ListedMember) -> bool {
+    seat.is_node_deleted && member.health == EtcdHealth::Unknown && seat.down_since.is_some()
+}
+
+/// The voter for which a successor is prepared. That begins before a member whose Node was deleted
+/// counts as lost, because a seat can be released again.
+pub(crate) fn succeeded<'a>(o: &'a Observed, members: &'a [ListedMember]) -> Option<&'a Seat> {
+    let given_up = || voters(o, members).find(|(seat, member)| is_given_up(seat, member));
+    lost(o, members).or_else(given_up).map(|(seat, _)| seat)
 }
 
 /// The number of seats to have. It is one more than `spec.size` while a lost voter is replaced,
 /// unless there are too many voters anyway.
 pub(crate) fn wanted_seats(o: &Observed, members: &[ListedMember]) -> usize {
     let size = o.spec.size as usize;
-    size + usize::from(voters(o, members).count() <= size && lost(o, members).is_some())
+    size + usize::from(voters(o, members).count() <= size && succeeded(o, members).is_some())
 }
 
 /// Removes the lost voter, which precedes the promotion of a learner.

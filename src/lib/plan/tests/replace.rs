@@ -262,9 +262,12 @@ fn a_silent_member_whose_node_was_deleted_is_replaced_without_the_grace() {
     let mut prepared = o.clone();
     prepared.seats.push(seat(4));
     is_removed(&mut prepared, 3, NodeLost);
-    // But not while its member may only have missed a request, or answers.
+    // It is not removed while it may only have missed a request, or answers.
     o.seats[2].down_since = Some(NOW - secs(9));
+    does(&o, Step::AssignSeats { nodes: vec![name(4)] });
+    o.seats.push(seat(4));
     waits(&o, WaitFor::VotersHealthy);
+    o.seats.pop();
     member(&mut o, 3).health = follower();
     o.seats[2].down_since = None;
     holds(&o, HoldReason::MemberUnmanaged, "its Node cp3 is gone");
