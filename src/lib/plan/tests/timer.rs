@@ -42,6 +42,7 @@ fn a_member_is_replaced_at_a_time_that_does_not_move() {
 fn deleting_the_node_shortens_the_wait() {
     let mut o = one_away();
     o.seats[2].is_node_deleted = true;
+    o.seats.push(seat(4));
     assert_eq!(timer(&o).map(|timer| timer.at), Some(NOW + secs(5)));
 }
 
