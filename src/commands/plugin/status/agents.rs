@@ -66,7 +66,8 @@ impl Observed {
         if needs_label && !has_label(CONTROL_PLANE_LABEL) && !has_label(MEMBER_LABEL) {
             let label = self.label_for(member);
             return Some(format!(
-                "its Node lacks the label {label}; run `kubectl label node {name} {label}=`"
+                "its Node lacks the label {label}; run `kubectl label node {name} {label}=`, and \
+                 check that the Node still has its taints"
             ));
         }
         let namespace = self.cluster.namespace().unwrap_or_default();

@@ -51,7 +51,8 @@ pub(super) fn how_to_replace(facts: &Facts, node: &Node) -> String {
         }
         Starter::Keeper { recover, others } => format!(
             "do not recover here while another node has its data: run this command on {}. Only if no \
-             node has any, run `{recover}` here; see {QUORUM_LOST}",
+             node has any, run `{recover}` here; see {QUORUM_LOST}. If this node was reset and the \
+             API works, join it again",
             others.join(", ")
         ),
         _ if others_serve(facts, node) => format!(

@@ -378,5 +378,8 @@ fn a_healthy_member_without_a_node_is_reported_and_never_removed() {
     let mut o = after_the_pivot(3);
     o.nodes.remove(2);
     (o.seats[2].away_since, o.seats[2].is_node_deleted) = (Some(EPOCH), true);
-    holds(&o, HoldReason::MemberUnmanaged, "quorum guard");
+    holds(&o, HoldReason::MemberUnmanaged, "are drained; if the machine has a new name");
+    let mut pair = after_the_pivot(2);
+    pair.seats[1].is_node_deleted = true;
+    holds(&pair, HoldReason::MemberUnmanaged, "etcd loses its quorum, so first remove the member");
 }
