@@ -119,7 +119,8 @@ impl Fixture {
 
     /// Makes the member at this endpoint the leader.
     pub fn make_leader(&self, endpoint: &str) {
-        let all = [self.endpoints(), vec![self.boot_endpoint()]].concat().join(",");
+        let of_worker = Vec::from_iter(self.bed.options().worker().map(|node| node.url(2379)));
+        let all = [self.endpoints(), of_worker, vec![self.boot_endpoint()]].concat().join(",");
         self.until(&format!("{endpoint} leads"), Duration::from_secs(60), || {
             let id = self.endpoint_status(endpoint)["header"]["member_id"].as_u64();
             self.leads(endpoint)

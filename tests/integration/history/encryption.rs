@@ -68,7 +68,7 @@ fn age_decrypts_a_backup_and_a_wrong_key_is_told_the_right_one() {
         let get = ["get", text(&file), text(&plain), "--identity"];
         snapshot(&get[..3], 1, "pass the private key with --identity");
         snapshot(&[&get[..], &[text(&wrong)]].concat(), 1, &one[..40]);
-        snapshot(&[&get[..], &[text(&file)]].concat(), 2, "decrypt it first");
+        snapshot(&[&get[..], &[text(&file)]].concat(), 2, "let age decrypt it");
         snapshot(&[&get[..], &[text(&first)]].concat(), 0, "");
         assert_serves(&plain, &state, &etcd_bin("etcd"));
         let by_age = output(tool("age", "age").args(["-d", "-i"]).args([&second, &file]));
