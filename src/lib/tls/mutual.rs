@@ -11,7 +11,7 @@ use rustls::{
     SignatureScheme,
 };
 
-use crate::{Revoked, Roots, TlsError, Usage};
+use crate::{Revoked, Roots, TlsError, Usage, has_name};
 
 /// The configurations of both ends, from the CA, and this end's certificate and key, in PEM.
 /// `allowed_hosts` is etcd's `--client-cert-allowed-hostname`; an empty list allows every name.
@@ -32,6 +32,44 @@ pub fn between_clients(
     Ok((crate::config(verifier, Some((certificate, key)))?, server))
 }
 
+impl Roots {
+    /// Verifies a client's certificate as etcd does with `--client-cert-allowed-hostname`. An empty
+    /// list allows every name.
+    ///
+    /// # Errors
+    /// If the chain is not valid for a client, or the certificate has none of the names.
+    pub fn verify_etcd_client(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        allowed_hosts: &[String],
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.verify(leaf, intermediates, Usage::Client, now)?;
+        if !allowed_hosts.is_empty() && !allowed_hosts.iter().any(|host| has_name(leaf, host)) {
+            return Err(CertificateError::NotValidForName.into());
+        }
+        Ok(())
+    }
+}
+
+impl Revoked {
+    /// Checks every certificate that a client has sent.
+    ///
+    /// # Errors
+    /// If one of them is revoked.
+    pub fn refuse_listed(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+    ) -> Result<(), Error> {
+        if intermediates.iter().chain([leaf]).any(|sent| self.contains(sent)) {
+            return Err(CertificateError::Revoked.into());
+        }
+        Ok(())
+    }
+}
+
 #[derive(Debug)]
 struct Verifier {
     roots: Roots,
@@ -46,15 +84,8 @@ impl Verifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
-        self.roots.verify(leaf, intermediates, Usage::Client, now)?;
-        let hosts = &self.allowed_hosts;
-        if !hosts.is_empty() && !hosts.iter().any(|host| crate::has_name(leaf, host)) {
-            return Err(CertificateError::NotValidForName.into());
-        }
-        if intermediates.iter().chain([leaf]).any(|sent| self.revoked.contains(sent)) {
-            return Err(CertificateError::Revoked.into());
-        }
-        Ok(())
+        self.roots.verify_etcd_client(leaf, intermediates, &self.allowed_hosts, now)?;
+        self.revoked.refuse_listed(leaf, intermediates)
     }
 }
 

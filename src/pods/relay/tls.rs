@@ -5,15 +5,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use etcd_operator_tls::{self as tls, Revoked, Roots, Usage};
+use etcd_operator_tls::{self as tls, Revoked, Roots};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::NoServerSessionStorage;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::{TLS12, TLS13};
 use rustls::{
-    CertRevocationListError, CertificateError, DigitallySignedStruct, DistinguishedName, Error,
-    ServerConfig, SignatureScheme, SupportedCipherSuite,
+    CertRevocationListError, DigitallySignedStruct, DistinguishedName, Error, ServerConfig,
+    SignatureScheme, SupportedCipherSuite,
 };
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
@@ -153,14 +153,9 @@ impl Verifier {
         others: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.roots.verify(leaf, others, Usage::Client, now)?;
-        if !self.hosts.is_empty() && !self.hosts.iter().any(|host| tls::has_name(leaf, host)) {
-            return Err(CertificateError::NotValidForName.into());
-        }
+        self.roots.verify_etcd_client(leaf, others, &self.hosts, now)?;
         let revoked = self.revoked.as_ref().ok_or(CertRevocationListError::ParseError)?;
-        if others.iter().chain([leaf]).any(|certificate| revoked.contains(certificate)) {
-            return Err(CertificateError::Revoked.into());
-        }
+        revoked.refuse_listed(leaf, others)?;
         Ok(ClientCertVerified::assertion())
     }
 }
