@@ -42,16 +42,18 @@ pub(crate) fn select_workers(agent: &mut Value, installed: &Installed) {
     let term = |expression: Value| json!({"matchExpressions": [expression]});
     let control_plane = term(json!({"key": CONTROL_PLANE_LABEL, "operator": "Exists"}));
     let workers = term(json!({"key": MEMBER_LABEL, "operator": "In", "values": [""]}));
-    let (narrow, wide) = (json!([control_plane]), json!([control_plane, workers]));
+    let without_workers = json!([control_plane]);
+    let with_workers = json!([control_plane, workers]);
     let before = installed.agent.as_ref().and_then(|agent| agent.pointer(TERMS));
-    if agent.pointer(TERMS).is_none() || before.is_some_and(|terms| *terms != narrow) {
+    if agent.pointer(TERMS).is_none() || before.is_some_and(|terms| *terms != without_workers) {
         return;
     }
     let has_member = |node: &Node| {
         let mut pods = installed.member_pods.iter().filter_map(|pod| pod.spec.as_ref());
         pods.any(|pod| pod.node_name == node.metadata.name)
     };
-    set(agent, TERMS, if installed.labeled_workers.iter().all(has_member) { wide } else { narrow });
+    let all_have_members = installed.labeled_workers.iter().all(has_member);
+    set(agent, TERMS, if all_have_members { with_workers } else { without_workers });
 }
 
 #[cfg(test)]

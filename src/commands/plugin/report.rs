@@ -97,8 +97,8 @@ impl Delay {
 fn delay(lease: &Lease, cluster: &EtcdCluster) -> Option<Delay> {
     let spec = lease.spec.as_ref()?;
     // A holder that publishes no reports says nothing about their age.
-    let reports =
-        Reports::of(lease).filter(|it| Some(&it.holder) == spec.holder_identity.as_ref())?;
+    let reports = Reports::of(lease)
+        .filter(|reports| Some(&reports.holder) == spec.holder_identity.as_ref())?;
     let now = lease::renew_time(lease)?;
     let acquired = Timestamp::from_jiff(spec.acquire_time.as_ref()?.0)?;
     let own_report = reports.time_of(&cluster.name_any()).filter(|time| *time >= acquired);

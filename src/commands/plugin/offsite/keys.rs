@@ -4,7 +4,7 @@
 //! encrypts the control plane's keys to it. So at least one other key must be outside of the cluster.
 //!
 //! Only the keys on the command line are allowed to open the control plane's keys. A recipient that is
-//! only in the EtcdBackup may have been added by somebody who must not have the CAs.
+//! only in the EtcdBackup may have been added by a user who may not read the CAs' keys.
 
 use std::fs::File;
 use std::io::{ErrorKind, Write as _};

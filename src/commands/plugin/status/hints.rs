@@ -49,7 +49,8 @@ impl Observed {
     /// A node that has just joined, and for which the controller is about to raise the size.
     pub(super) fn joining_node(&self) -> Option<String> {
         let is_new = |node: &&Node| {
-            let member = self.members.iter().find(|it| it.spec.node_name == node.name_any());
+            let member =
+                self.members.iter().find(|member| member.spec.node_name == node.name_any());
             let created =
                 node.creation_timestamp().max(member.and_then(EtcdMember::creation_timestamp));
             let created = created.and_then(|time| Timestamp::from_jiff(time.0));
@@ -104,12 +105,12 @@ impl Observed {
     /// The uncordoned Nodes that the cluster selects, and that have no member.
     fn free_nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().filter(|node| {
-            let is_its = |it: &EtcdMember| {
-                it.spec.role == Role::Member && it.spec.node_name == node.name_any()
+            let is_on_node = |member: &EtcdMember| {
+                member.spec.role == Role::Member && member.spec.node_name == node.name_any()
             };
             workers::selects(&self.cluster, node.labels())
                 && !is_cordoned(node)
-                && !self.members.iter().any(is_its)
+                && !self.members.iter().any(is_on_node)
         })
     }
 

@@ -285,7 +285,8 @@ impl EtcdClusterSpec {
     /// say in that, because the permission to write one must not give anybody the CAs.
     #[must_use]
     pub fn allows_keys_for(&self, recipient: &str) -> bool {
-        let of_backups = self.backup_encryption.iter().flat_map(|it| &it.recipients);
+        let of_backups =
+            self.backup_encryption.iter().flat_map(|encryption| &encryption.recipients);
         of_backups.chain(&self.backup_key_recipients).any(|key| key == recipient)
     }
 

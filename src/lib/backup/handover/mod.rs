@@ -100,7 +100,7 @@ impl<'a> Longest<'a> {
         let is_up_to_date = other.windows.is_empty() || self.copy.is_current(self.copies.now);
         is_up_to_date
             && other.ambiguity.is_empty()
-            && ever.only_in(other, |it| it.node == self.copy.node).is_empty()
+            && ever.only_in(other, |copy| copy.node == self.copy.node).is_empty()
     }
 }
 

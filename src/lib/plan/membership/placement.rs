@@ -109,7 +109,7 @@ pub(crate) fn relocate(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
 /// The free node in the least crowded zone, then by name. Workers come after the others, and nodes
 /// with a recent eviction last. A lost voter does not count for its zone.
 fn free<'a>(o: &'a Observed, members: &[ListedMember], taken: &[NodeName]) -> Option<&'a Node> {
-    let lost = replace::succeeded(o, members).map(|seat| &seat.node);
+    let lost = replace::needs_successor(o, members).map(|seat| &seat.node);
     let mut crowd: BTreeMap<&str, usize> = BTreeMap::new();
     for node in o.nodes.iter().filter(|n| taken.contains(&n.name) && Some(&n.name) != lost) {
         *crowd.entry(&node.zone).or_default() += 1;

@@ -113,7 +113,10 @@ fn is_given_up(seat: &Seat, member: &ListedMember) -> bool {
 
 /// The voter for which a successor is prepared. That begins before a member whose Node was deleted
 /// counts as lost, because a seat can be released again.
-pub(crate) fn succeeded<'a>(o: &'a Observed, members: &'a [ListedMember]) -> Option<&'a Seat> {
+pub(crate) fn needs_successor<'a>(
+    o: &'a Observed,
+    members: &'a [ListedMember],
+) -> Option<&'a Seat> {
     let given_up = || voters(o, members).find(|(seat, member)| is_given_up(seat, member));
     lost(o, members).or_else(given_up).map(|(seat, _)| seat)
 }
@@ -122,7 +125,7 @@ pub(crate) fn succeeded<'a>(o: &'a Observed, members: &'a [ListedMember]) -> Opt
 /// unless there are too many voters anyway.
 pub(crate) fn wanted_seats(o: &Observed, members: &[ListedMember]) -> usize {
     let size = o.spec.size as usize;
-    size + usize::from(voters(o, members).count() <= size && succeeded(o, members).is_some())
+    size + usize::from(voters(o, members).count() <= size && needs_successor(o, members).is_some())
 }
 
 /// Removes the lost voter, which precedes the promotion of a learner.
