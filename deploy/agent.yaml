@@ -95,6 +95,10 @@ spec:
               mountPropagation: HostToContainer
             - name: boot-data
               mountPath: /var/lib/etcd-boot
+            - name: keys
+              mountPath: /etc/kubernetes/pki/etcd-operator
+            - name: etcd-pki
+              mountPath: /mnt/kubeadm-etcd-pki
       volumes:
         - name: manifests
           hostPath:
@@ -113,4 +117,14 @@ spec:
         - name: boot-data
           hostPath:
             path: /var/lib/etcd-boot
+            type: DirectoryOrCreate
+        # Private keys rest in kubeadm's directory, so that `kubeadm reset` erases them.
+        - name: keys
+          hostPath:
+            path: /etc/kubernetes/pki/etcd-operator
+            type: DirectoryOrCreate
+        # On a node of `etcd-operator boot`, the agent keeps etcd's CA where kubeadm expects it.
+        - name: etcd-pki
+          hostPath:
+            path: /etc/kubernetes/pki/etcd
             type: DirectoryOrCreate

@@ -99,3 +99,13 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
+          volumeMounts:
+            - name: ca-keys
+              mountPath: /etc/kubernetes/pki/etcd-operator/ca
+              readOnly: true
+      volumes:
+        # The keys of etcd's CAs. The controller signs with them if the CA's Secret has no key.
+        - name: ca-keys
+          hostPath:
+            path: /etc/kubernetes/pki/etcd-operator/ca
+            type: DirectoryOrCreate

@@ -50,6 +50,8 @@ Each takes a list of the root context and the object.
 {{- $_ := unset $template.metadata.labels "cluster.x-k8s.io/drain" -}}
 {{- $container := first $pod.containers -}}
 {{- $_ = set $container "args" (append $container.args "--controller-only") -}}
+{{- $_ = unset $container "volumeMounts" -}}
+{{- $_ = unset $pod "volumes" -}}
 {{- $_ = unset $pod "priorityClassName" -}}
 {{- $_ = unset $pod.affinity "nodeAffinity" -}}
 {{- $_ = set $pod "nodeSelector" ($values.nodeSelector | default dict) -}}

@@ -14,6 +14,7 @@ use etcd_operator_controller::{
     AllowList, ControllerArgs, EndpointPattern, LeaseTimes, Metrics, RollOutTimers, Scope,
 };
 use etcd_operator_keeper::{KeeperArgs, KubeadmArgs};
+use etcd_operator_node::ca_keys::{self, CaKeys};
 use etcd_operator_node::kubeadm::{Arguments, HELD};
 
 static DEFAULT_RELAY_PORT: LazyLock<String> =
@@ -30,6 +31,9 @@ pub struct ControllerFlags {
     /// Identity of this replica in leader election.
     #[arg(long, env = "POD_NAME", value_name = "NAME")]
     holder: String,
+    /// Directory with the keys of etcd's CAs, for a Secret that has no key.
+    #[arg(long, default_value = ca_keys::DIR, value_name = "DIR")]
+    ca_keys: PathBuf,
     /// Repository of the etcd image when spec.repository is empty. Default: the one that the
     /// cluster's members run, or else registry.k8s.io/etcd.
     #[arg(
@@ -170,6 +174,7 @@ impl From<ControllerFlags> for ControllerArgs {
         Self {
             namespace: flags.namespace,
             holder: flags.holder,
+            ca_keys: CaKeys::new(flags.ca_keys),
             api: flags.api.into(),
             default_repository: flags.default_repository,
             backup_locations: flags

@@ -4,20 +4,33 @@
 use std::path::Path;
 
 use etcd_operator_client::clock;
+use etcd_operator_node::ca_keys::{self, CaKeys};
+use etcd_operator_node::control_plane::STATIC_PODS;
+use etcd_operator_node::kubeadm::Manifest;
+use etcd_operator_node::{boot, host};
 use etcd_operator_pki::{self as pki, CaError, Parsed};
 use etcd_operator_types::Timestamp;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{Node, Secret};
 use serde_json::Value;
 
+use super::api_servers::internal_ip;
 use super::error::InstallError;
 
 /// The content of the CA's Secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct CaPair {
     pub(crate) cert: String,
+    /// Empty if the key is on the control-plane nodes.
     pub(crate) key: String,
     /// The Secret's type, which cannot be changed once it exists.
     pub(crate) secret_type: String,
+}
+
+/// Where the private key of a CA rests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum KeyPlace {
+    Secret,
+    ThisNode,
 }
 
 /// Why the CA's Secret stands in the way. The text follows the Secret's name.
@@ -65,6 +78,42 @@ impl CaPair {
         })
     }
 
+    /// The CA of the etcd that `etcd-operator boot` has started on this machine.
+    pub(crate) fn of_local_boot() -> Result<Option<Self>, InstallError> {
+        let manifest = Manifest::read(&Path::new(STATIC_PODS).join(boot::MANIFEST)).ok().flatten();
+        let cert = manifest.and_then(|boot| boot.on_node(boot.value("trusted-ca-file")?.as_ref()));
+        let files = cert.map(|cert| (cert.with_extension("key"), cert));
+        let files = files.filter(|(key, _)| key.exists());
+        files.map(|(key, cert)| Self::read(&cert, Some(&key))).transpose()
+    }
+
+    /// Whether `etcd-operator boot` has left this CA's key on this machine.
+    pub(crate) fn is_of_local_boot(&self) -> bool {
+        Self::of_local_boot().is_ok_and(|local| local.is_some_and(|local| local.key == self.key))
+    }
+
+    /// Where the key of a new Secret goes. Boot etcd may run on a machine that is no control-plane
+    /// node, and no agent would find the key there. A Node may get its address only later.
+    pub(crate) fn key_place(&self, control_plane: &[Node]) -> KeyPlace {
+        let may_be_local = |node: &Node| internal_ip(node).is_none_or(host::has_address);
+        match self.is_of_local_boot() && control_plane.iter().any(may_be_local) {
+            true => KeyPlace::ThisNode,
+            false => KeyPlace::Secret,
+        }
+    }
+
+    /// Stores the key for the controller. The agents pass it on to the other control-plane nodes.
+    pub(crate) fn store_key_on_this_node(&self) -> Result<(), InstallError> {
+        let id = pki::key_id(self.key.as_bytes()).unwrap_or_default();
+        CaKeys::new(ca_keys::DIR).store(&id, self.key.as_bytes()).map_err(|error| {
+            InstallError::Checks(vec![format!("cannot store the CA's key on this node: {error}")])
+        })
+    }
+
+    fn without_key(self) -> Self {
+        Self { key: String::new(), ..self }
+    }
+
     fn expiry(&self) -> Timestamp {
         let seconds = pki::validity(&self.cert).map_or(0, |validity| validity.end);
         Timestamp::from_millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000))
@@ -77,31 +126,50 @@ impl CaPair {
 }
 
 /// What to write into the Secret, if anything. An existing CA is only ever renewed, never replaced
-/// by another one.
+/// by another one, and a Secret without a key never gets one.
 pub(crate) fn to_write(
     given: Option<CaPair>,
+    place: KeyPlace,
     secret: Option<&Value>,
 ) -> Result<Option<CaPair>, SecretProblem> {
-    let Some(secret) = secret else { return given.map(Some).ok_or(SecretProblem::Missing) };
+    let Some(secret) = secret else {
+        let given = given.ok_or(SecretProblem::Missing)?;
+        return Ok(Some(if place == KeyPlace::ThisNode { given.without_key() } else { given }));
+    };
     let secret: Secret = serde_json::from_value(secret.clone()).unwrap_or_default();
     let data = secret.data.unwrap_or_default();
     let field = |name: &str| data.get(name).map(|bytes| bytes.0.as_slice()).unwrap_or_default();
-    let cert = field("tls.crt");
-    let key = field("tls.key");
-    let existing = CaPair::parse(cert, key).map_err(SecretProblem::Unusable)?;
+    let (cert, key) = (field("tls.crt"), field("tls.key"));
+    let has_key = !key.trim_ascii().is_empty();
+    let existing = match &given {
+        _ if has_key => CaPair::parse(cert, key).map_err(SecretProblem::Unusable)?,
+        _ if pki::validity(&String::from_utf8_lossy(cert)).is_none() => {
+            return Err(SecretProblem::Unusable(CaError::NoCertificate));
+        }
+        None => return Ok(None),
+        // Without a key, the first certificate signs.
+        Some(given) if pki::is_same(&given.cert, &String::from_utf8_lossy(cert)) => {
+            CaPair::parse(cert, given.key.as_bytes()).map_err(SecretProblem::Unusable)?
+        }
+        Some(_) => return Err(SecretProblem::Different),
+    };
     let merged = match given {
         Some(given) if !pki::is_same(&given.cert, &existing.cert) => {
             return Err(SecretProblem::Different);
         }
         // Reading both as one bundle picks the certificate that expires later, and keeps every
         // other CA that etcd trusts.
-        Some(given) => CaPair::parse(format!("{}{}", existing.cert, given.cert).as_bytes(), key)
-            .map_err(SecretProblem::Unusable)?,
+        Some(given) => {
+            let both = format!("{}{}", existing.cert, given.cert);
+            CaPair::parse(both.as_bytes(), existing.key.as_bytes())
+                .map_err(SecretProblem::Unusable)?
+        }
         None => existing.clone(),
     };
     if merged == existing {
         return Ok(None);
     }
+    let merged = if has_key { merged } else { merged.without_key() };
     Ok(Some(CaPair { secret_type: secret.type_.unwrap_or(merged.secret_type), ..merged }))
 }
 

@@ -35,7 +35,7 @@ use std::time::Duration;
 
 use args::{DryRun, Output};
 pub use args::{InstallArgs, image as parse_image, repository as parse_repository};
-use ca::CaPair;
+use ca::{CaPair, KeyPlace};
 use desired::Desired;
 pub use error::FlagError;
 use error::InstallError;
@@ -82,9 +82,11 @@ pub(crate) async fn install_through(
     let mut desired = Desired::merge(args, &installed, &discovered)?;
 
     let mut failures = checks::failures(&desired, &installed);
+    let key_place = given_ca.as_ref().map_or(KeyPlace::Secret, |ca| ca.key_place(&installed.nodes));
     if desired.mode.manages_certificates {
         let id = Id::new("v1", "Secret", Some(&desired.namespace), &desired.ca_secret);
-        match ca::to_write(given_ca, objects::get(&client, &id).await?.as_ref()) {
+        match ca::to_write(given_ca.clone(), key_place, objects::get(&client, &id).await?.as_ref())
+        {
             Ok(ca) => desired.ca = ca,
             Err(problem) => failures.push(format!("{id} {problem}")),
         }
@@ -110,6 +112,9 @@ pub(crate) async fn install_through(
     if args.dry_run.is_some() {
         report(format!("Dry run in namespace {}: {changes}", desired.namespace));
         return args.output.map_or(Ok(()), |Output::Yaml| print_yaml(&manifests)).map(|()| desired);
+    }
+    if let Some(ca) = given_ca.filter(|_| key_place == KeyPlace::ThisNode) {
+        ca.store_key_on_this_node()?;
     }
     objects::apply(&client, &manifests).await?;
     objects::clean_up(&client, &cleanups).await?;
@@ -186,7 +191,7 @@ fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<Desired, Ins
 fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
     for object in manifests {
         let id = Id::of(object);
-        if id.kind == "Secret" {
+        if objects::text(object, "/data/tls.key").is_some_and(|key| !key.is_empty()) {
             errln!("Warning: the output contains the CA's private key");
         }
         let text = serde_saphyr::to_string(object)

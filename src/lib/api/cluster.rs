@@ -21,5 +21,5 @@ pub use spec::{
 };
 pub use status::{
     API_SERVERS_TRUST, CaStatus, CommandOrder, Deadline, EtcdClusterStatus, Founding, Intent,
-    MemberRole, MemberState, Members, PivotStatus,
+    MemberRole, MemberState, Members, NEW_CA, NextCa, PivotStatus,
 };

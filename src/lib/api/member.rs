@@ -2,6 +2,8 @@
 
 mod backup;
 mod boot;
+mod ca_keys;
+mod ca_rotation;
 mod keeper;
 mod kubeadm;
 mod preflight;
@@ -14,6 +16,10 @@ pub use backup::{
     RemoteChain, RestoreReport, RestoreRequest, RestoreStep, SnapshotStatus,
 };
 pub use boot::{BootDrain, BootDrainStep, BootSpec, BootStatus};
+pub use ca_keys::{CaKeysSpec, CaKeysStatus, EncryptedKey, KeyRequest};
+pub use ca_rotation::{
+    ApiServerProcess, ApiServerRestart, CaProof, CaRotationReport, CaRotationRequest,
+};
 pub use etcd_operator_types::Run as RunSpec;
 pub use keeper::{HandOverStatus, KeeperHandOverStep, KeeperStatus, ORDER_REJECTED};
 pub use kubeadm::{ClientRequest, KubeadmSpec, KubeadmStatus, ManifestStatus};

@@ -155,7 +155,10 @@ impl Identities {
     }
 
     /// Reverses [`seal`].
-    pub(crate) fn open(&self, sealed: &str) -> Result<Vec<u8>, Error> {
+    ///
+    /// # Errors
+    /// When the text was not sealed for these.
+    pub fn open(&self, sealed: &str) -> Result<Vec<u8>, Error> {
         let bytes = unhex(sealed).filter(|bytes| bytes.starts_with(MAGIC));
         let text = bytes.and_then(|bytes| self.decrypt_bytes("", bytes.into()).ok());
         let stale = "the identity was encrypted for an agent that has restarted since; try again";
@@ -354,7 +357,10 @@ fn cannot_encrypt(error: io::Error) -> Error {
 }
 
 /// Encrypts a secret for its way through the API, in hexadecimal.
-pub(crate) fn seal(recipients: &[String], secret: &[u8]) -> Result<String, Error> {
+///
+/// # Errors
+/// When there is no recipient, or one is invalid.
+pub fn seal(recipients: &[String], secret: &[u8]) -> Result<String, Error> {
     Ok(hex(&encrypt(recipients, secret, &[])?))
 }
 

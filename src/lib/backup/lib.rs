@@ -34,7 +34,7 @@ mod take;
 pub use aws::{AwsProfile, AwsProfileError};
 pub use bucket::{Bucket, Credentials, Encryption, GoogleKey, Objects, Provider, Redacted};
 pub use descent::{Claim, DataHash, Descent};
-pub use encryption::{ENCRYPTED, Identities, check_recipients};
+pub use encryption::{ENCRYPTED, Identities, check_recipients, seal};
 pub use error::{Error, FailureReason};
 pub use fetch::fetch;
 pub use job::{Job, Sharing};

@@ -4,6 +4,7 @@
 pub mod binary;
 pub mod boot;
 pub mod ca;
+pub mod ca_keys;
 pub mod changes;
 pub mod clock;
 pub mod contract;

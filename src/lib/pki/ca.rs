@@ -161,6 +161,12 @@ impl Ca {
         &self.pem
     }
 
+    /// The CA's private key in PEM format.
+    #[must_use]
+    pub fn key_pem(&self) -> String {
+        self.issuer.key_pem()
+    }
+
     /// Signs a node's CSR. Only the public key is taken from it; the caller chooses the SANs.
     ///
     /// # Errors
@@ -186,6 +192,20 @@ impl Ca {
         self.issuer
             .sign(leaf(node, usage, names, now).map_err(to_error)?, &request.public_key)
             .map_err(to_error)
+    }
+
+    /// Signs a leaf again with its public key and its names, and without its private key. Returns
+    /// `None` unless this CA has signed that leaf.
+    #[must_use]
+    pub fn renew(&self, cert: &str, usage: Usage, now: Timestamp) -> Option<String> {
+        let issuers = tls::issuer_ids(cert.as_bytes(), self.pem.as_bytes());
+        issuers.first().filter(|issuer| *issuer == self.id())?;
+        let (_, pem) = x509_parser::pem::parse_x509_pem(cert.as_bytes()).ok()?;
+        let parsed = pem.parse_x509().ok()?;
+        let key = rcgen::SubjectPublicKeyInfo::from_der(parsed.public_key().raw).ok()?;
+        let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
+        let (ips, dns) = crate::names(cert);
+        self.issuer.sign(leaf(name, usage, Names { ips: &ips, dns: &dns }, now).ok()?, &key).ok()
     }
 
     /// Whether the CA may issue only certain names.

@@ -39,6 +39,10 @@ impl Issuer {
         })
     }
 
+    pub(super) fn key_pem(&self) -> String {
+        encode("PRIVATE KEY", self.placeholder.key().serialized_der())
+    }
+
     /// The certificate in PEM format.
     pub(super) fn sign(
         &self,

@@ -9,4 +9,4 @@ pub use ca::{API_SERVER, CONTROLLER, Ca, Names, PkiError, Usage, controller_requ
 pub use inspect::{
     covers, expiries, is_due, is_same, matches, names, names_issuer, same_key, validity,
 };
-pub use read::{CaError, Parsed, read_file};
+pub use read::{CaError, Parsed, key_id, read_file};

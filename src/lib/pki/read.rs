@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use pem::{EncodeConfig, LineEnding, Pem};
-use rcgen::KeyPair;
+use rcgen::{KeyPair, PublicKeyData as _};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
@@ -226,6 +226,12 @@ fn keys(bytes: &[u8]) -> Result<Vec<KeyPair>, CaError> {
     });
     let keys: Vec<KeyPair> = keys.collect::<Result<_, _>>()?;
     if keys.is_empty() { Err(CaError::NoKey) } else { Ok(keys) }
+}
+
+/// The ID of the CA to which a private key belongs, if the file has a usable key.
+#[must_use]
+pub fn key_id(key: &[u8]) -> Option<String> {
+    Some(etcd_operator_tls::public_key_id(&keys(key).ok()?.first()?.subject_public_key_info()))
 }
 
 /// Tries the key as PKCS#8, and wrapped as PKCS#1 and SEC1 keys are in PKCS#8. DER has no label

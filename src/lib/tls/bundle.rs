@@ -20,7 +20,13 @@ pub fn ca_id(der: &[u8]) -> Option<String> {
 }
 
 fn id(certificate: &X509Certificate<'_>) -> String {
-    let hash = digest(&SHA256, certificate.public_key().raw);
+    public_key_id(certificate.public_key().raw)
+}
+
+/// The ID of the CA that has this SubjectPublicKeyInfo in DER: see [`ca_id`].
+#[must_use]
+pub fn public_key_id(public_key: &[u8]) -> String {
+    let hash = digest(&SHA256, public_key);
     let leading = hash.as_ref().first_chunk().copied().unwrap_or_default();
     format!("{:016x}", u64::from_be_bytes(leading))
 }

@@ -18,7 +18,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use bundle::{
-    ca_id, ca_ids, ca_with_id, first_unreadable, is_removal, is_renewal, issuer_ids, verify_client,
+    ca_id, ca_ids, ca_with_id, first_unreadable, is_removal, is_renewal, issuer_ids, public_key_id,
+    verify_client,
 };
 pub use chain::{Roots, Usage};
 pub use files::{Revoked, expiries, expiry, identity};

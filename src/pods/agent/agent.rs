@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
+use crate::ca_keys::Keys;
 use crate::host::Host;
 use crate::host::binary::BinaryHashes;
 
@@ -16,8 +17,10 @@ pub(crate) struct Agent {
     pub(crate) args: AgentArgs,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) hashes: BinaryHashes,
-    /// Decrypts the keys of backups that are passed to this process.
+    /// Decrypts the keys of backups and of CAs that are passed to this process.
     pub(crate) key: Identities,
+    /// The CAs' keys that were found intact. Parsing them in each reconcile would be too slow.
+    pub(crate) checked_ca_keys: Mutex<Keys>,
     /// Serializes drains. A drain that is resumed at startup must not run beside the same one
     /// requested again through the API.
     pub(crate) drain_lock: tokio::sync::Mutex<()>,
@@ -37,6 +40,7 @@ impl Agent {
             host,
             hashes,
             key: Identities::generate(),
+            checked_ca_keys: Mutex::default(),
             drain_lock: tokio::sync::Mutex::new(()),
             backup_lock: tokio::sync::Mutex::new(()),
             managed: watch::Sender::default(),

@@ -70,6 +70,8 @@ pub(crate) fn member() -> EtcdMember {
             recipients: Vec::new(),
             evictions: 0,
             node_gone: false,
+            ca_keys: None,
+            ca_rotation: None,
         },
     );
     member.metadata.namespace = Some("etcd-system".into());

@@ -44,6 +44,13 @@ pub fn validate(member: &EtcdMember) -> Result<(), Problem> {
         id("spec.nonce", &spec.nonce)?;
     }
     spec.certificates.iter().try_for_each(check_certificates)?;
+    if let Some(keys) = &spec.ca_keys {
+        // The ID becomes the name of a file.
+        keys.wanted.iter().try_for_each(|ca| hex_id("spec.caKeys.wanted", ca))?;
+    }
+    if let Some(restart) = spec.ca_rotation.as_ref().and_then(|request| request.restart.as_ref()) {
+        endpoints("spec.caRotation.restart.others", &restart.others)?;
+    }
     check_role(spec)?;
     spec.relay.iter().try_for_each(check_relay)?;
     if let Some(kubeadm) = &spec.kubeadm {

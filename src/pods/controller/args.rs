@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use etcd_operator_client::ClientOptions;
+use etcd_operator_node::ca_keys::CaKeys;
 pub use etcd_operator_plan::RollOutTimers;
 
 use crate::external::AllowList;
@@ -19,6 +20,8 @@ pub struct ControllerArgs {
     pub holder: String,
     /// How to reach the API.
     pub api: ClientOptions,
+    /// The keys of etcd's CAs on this replica's node.
+    pub ca_keys: CaKeys,
     /// The repository of etcd's image if `spec.repository` is empty.
     pub default_repository: String,
     /// The object store locations that backups and restores may use. An empty list allows all.

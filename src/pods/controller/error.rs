@@ -6,6 +6,7 @@ use std::time::Duration;
 use etcd_operator_client::ClientError;
 use etcd_operator_client::retry::lacks_permission;
 use etcd_operator_etcd::error::EtcdError;
+use etcd_operator_node::files::PathError;
 use etcd_operator_pki::PkiError;
 use etcd_operator_types::{ClusterId, MemberId, NodeName};
 
@@ -134,6 +135,15 @@ pub enum CaError {
     #[error(transparent)]
     Invalid(#[from] PkiError),
     #[error(
+        "Secret {secret} has no key, and the controller's node does not have the key of its first \
+         CA, {signer}; the agents copy that key from any control-plane node that has it; if this \
+         lasts, check that the agents run, and that the Secret has the CA that etcd uses; if no \
+         node has the key, put it into /etc/kubernetes/pki/etcd/ca.key on a control-plane node"
+    )]
+    KeyNotOnNode { secret: String, signer: String, trusted: Vec<String> },
+    #[error("the controller cannot read the CA's key on its node: {0}")]
+    KeyUnreadable(#[from] PathError),
+    #[error(
         "Secret {secret} holds the CA of EtcdCluster {other}, so the clients of each cluster would \
          have full access to the other; if this EtcdCluster has no members yet, delete it and \
          re-create it with another Secret in spec.TLS.ca.secretName, or without that field to have \
@@ -157,6 +167,13 @@ pub enum CaError {
          with `etcd-operator adopt --client-cert`"
     )]
     CannotSign(String),
+}
+
+impl CaError {
+    /// Whether a replica on another node may have the CA.
+    pub(crate) fn is_of_this_node(&self) -> bool {
+        matches!(self, Self::KeyNotOnNode { .. } | Self::KeyUnreadable(_))
+    }
 }
 
 /// Why etcd's state is unknown.

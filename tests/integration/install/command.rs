@@ -85,6 +85,26 @@ fn an_existing_ca_is_kept_or_renewed_but_never_replaced() {
 }
 
 #[test]
+#[ignore = "needs etcd, Kubernetes and openssl"]
+fn a_secret_without_a_key_is_renewed_and_never_gets_the_key() {
+    let cluster = Cluster::up();
+    let stored = || pair(&cluster.get("kube-system", "secret/etcd-ca"));
+    let read = |name: &str| std::fs::read_to_string(cluster.shell.path(name)).unwrap();
+    let create = "kubectl -n kube-system create secret generic etcd-ca --type=kubernetes.io/tls \
+        --from-file=tls.crt=ca.crt --from-literal=tls.key=";
+    cluster.run(create).ok();
+    cluster.install(&format!("--image {IMAGE}")).ok();
+    cluster.first_install("").ok();
+    assert_eq!(stored(), (read("ca.crt"), String::new()));
+
+    cluster.shell.make_ca("other");
+    cluster.install("--ca-cert other.crt --ca-key other.key").fails(3, &["holds a different CA"]);
+    cluster.run("openssl x509 -in ca.crt -signkey ca.key -days 3650 -out renewed.crt").ok();
+    cluster.install("--ca-cert renewed.crt --ca-key ca.key").ok();
+    assert_eq!(stored(), (read("renewed.crt"), String::new()));
+}
+
+#[test]
 #[ignore = "needs etcd and Kubernetes; soak"]
 fn waiting_reports_why_the_operator_is_not_running() {
     let cluster = Cluster::up();

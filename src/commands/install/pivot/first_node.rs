@@ -23,7 +23,6 @@ pub(super) struct LocalBoot {
     pub(super) version: Option<String>,
     repository: Option<String>,
     data_dir: Option<PathBuf>,
-    ca_cert: Option<PathBuf>,
     /// The operator's directory, as the relay's manifest has it.
     operator_root: Option<PathBuf>,
 }
@@ -45,16 +44,7 @@ impl LocalBoot {
             repository: image.map(|(repository, _)| repository.to_owned()),
             data_dir: manifest.data_dir(),
             operator_root: operator_root_of_relay(&args.name),
-            ca_cert: manifest
-                .value("trusted-ca-file")
-                .and_then(|file| manifest.on_node(file.as_ref())),
         })
-    }
-
-    fn ca(&self) -> Result<Option<CaPair>, InstallError> {
-        let files = self.ca_cert.as_ref().map(|cert| (cert, cert.with_extension("key")));
-        let files = files.filter(|(_, key)| key.exists());
-        files.map(|(cert, key)| CaPair::read(cert, Some(&key))).transpose()
     }
 }
 
@@ -88,7 +78,7 @@ pub(super) async fn install_operator(
         is_part_of_pivot: true,
         ..InstallArgs::default()
     };
-    let ca = local.map(LocalBoot::ca).transpose()?.flatten();
+    let ca = local.map(|_| CaPair::of_local_boot()).transpose()?.flatten();
     let has_ca = ca.is_some();
     match install_through(servers, &install, ca).await {
         Err(error @ InstallError::Checks(_)) if !has_ca => Err(PivotError::Refused(format!(

@@ -154,6 +154,8 @@ fn grace_period(reason: HoldReason) -> Duration {
         // A starting kubelet may report NotReady first, and reports every 10 s (its
         // `nodeStatusUpdateFrequency`).
         NotEnoughNodes => 30,
+        // The CA's key may be on its way to the controller's node.
+        HoldReason::CaSecretUnusable => 15,
         _ => 5,
     })
 }

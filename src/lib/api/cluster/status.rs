@@ -122,14 +122,37 @@ pub struct Deadline {
 /// files the operator does not maintain trust that CA, and have a certificate of it.
 pub const API_SERVERS_TRUST: &str = "etcd.database.coreos.com/api-servers-trust";
 
+/// The annotation of an EtcdCluster that asks for a new CA, whose key exists only on the control-plane
+/// nodes. Its value is an ID of the request, such as the time.
+pub const NEW_CA: &str = "etcd.database.coreos.com/new-ca";
+
+/// A CA that was generated on a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+pub struct NextCa {
+    /// ID of the request for this CA.
+    pub request: String,
+    /// ID of the CA.
+    pub id: String,
+    /// The CA's certificate, in PEM format.
+    pub certificate: String,
+}
+
 /// The CAs of a cluster. Each is named by its ID, the first 16 hexadecimal digits of the SHA-256 of
 /// its public key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 pub struct CaStatus {
     /// The CA that signs, followed by the trusted CAs from which it descends.
     pub chain: Vec<String>,
     /// All trusted CAs.
     pub trusted: Vec<String>,
+    /// Whether the CA's Secret has a private key. Whoever may read that Secret can then open etcd.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub key_in_secret: bool,
+    /// The CA that the annotation `etcd.database.coreos.com/new-ca` has asked for. It appears once
+    /// the control-plane nodes have its key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub next: Option<NextCa>,
 }
 
 impl EtcdClusterStatus {

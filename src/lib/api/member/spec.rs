@@ -6,6 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupFile, BackupRequest, DrillRequest, RestoreRequest};
 use super::boot::BootSpec;
+use super::ca_keys::CaKeysSpec;
+use super::ca_rotation::CaRotationRequest;
 use super::kubeadm::KubeadmSpec;
 use super::preflight::PreflightSpec;
 use super::seat::Seat;
@@ -59,6 +61,13 @@ pub struct EtcdMemberSpec {
     /// `status.csr`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificates: Option<Certificates>,
+    /// The keys of etcd's CAs that this node keeps. Set only on the control-plane nodes of a pivoted
+    /// cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_keys: Option<CaKeysSpec>,
+    /// Set while `kubectl etcd rotate-ca` replaces the CA.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_rotation: Option<CaRotationRequest>,
     /// The member assigned to this node: its static pod and the desired state of its etcd. Required
     /// when `role` is Member.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::backup::{BackupReport, DrillReport, RestoreReport, SnapshotStatus};
 use super::boot::BootStatus;
+use super::ca_keys::CaKeysStatus;
+use super::ca_rotation::CaRotationReport;
 use super::keeper::KeeperStatus;
 use super::kubeadm::KubeadmStatus;
 use super::preflight::PreflightStatus;
@@ -31,7 +33,7 @@ pub struct EtcdMemberStatus {
     /// SHA-256 (hexadecimal) of the agent's binary, which it can install as the keeper.
     #[serde(default, rename = "offers", skip_serializing_if = "Option::is_none")]
     pub agent_binary: Option<String>,
-    /// Public key of age to which an identity for this agent is encrypted. It changes when the agent
+    /// Public key of age to which a key for this agent is encrypted. It changes when the agent
     /// restarts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub agent_recipient: Option<String>,
@@ -52,6 +54,12 @@ pub struct EtcdMemberStatus {
     /// adopted cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trust: Option<TrustStatus>,
+    /// The keys of etcd's CAs on this node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_keys: Option<CaKeysStatus>,
+    /// Results of `spec.caRotation`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_rotation: Option<CaRotationReport>,
     /// Mean time in milliseconds that the member takes to sync its log. It is set only while most
     /// syncs take longer than 32 ms.
     #[serde(default, skip_serializing_if = "Option::is_none")]

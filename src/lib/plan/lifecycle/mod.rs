@@ -1,5 +1,7 @@
 //! The life cycle of an EtcdCluster and its EtcdMembers, apart from changes to etcd itself.
 
+pub mod api_server_restart;
+pub mod ca_keys;
 pub mod ca_rotation;
 pub mod certificates;
 pub mod deletion;

@@ -23,6 +23,8 @@ pub enum Rule {
     /// Signs certificate requests, and hands out the CAs: [`crate::lifecycle::certificates`] and
     /// [`crate::lifecycle::ca_rotation`].
     Certificates,
+    /// Passes the CAs' keys to the control-plane nodes: [`crate::lifecycle::ca_keys`].
+    CaKeys,
     /// Prepares a standalone cluster for its bootstrap: [`crate::lifecycle::standalone`].
     Standalone,
     /// Replaces the members of an earlier lineage: [`crate::lifecycle::member_sync::lineage`].
@@ -43,6 +45,9 @@ pub enum Rule {
     Learners,
     /// Configures and upgrades the relays: [`crate::rollout::relay`].
     Relays,
+    /// Has the agents restart the API servers for a new CA, and try the old one:
+    /// [`crate::lifecycle::api_server_restart`].
+    CaRotation,
     /// Raises `spec.size` with the control plane: [`crate::membership::growth`].
     Growth,
     /// Changes etcd itself, one step at a time: [`crate::plan`], then [`crate::admission`].
@@ -50,7 +55,7 @@ pub enum Rule {
 }
 
 /// All rules, in the order in which they are tried, and when each applies.
-pub const RULES: [(Rule, When); 19] = [
+pub const RULES: [(Rule, When); 21] = [
     (Rule::Deletion, When::Leader),
     (Rule::Duplicate, When::Always),
     // The Lease cannot be renewed during an alarm, so every replica repairs etcd.
@@ -61,6 +66,7 @@ pub const RULES: [(Rule, When); 19] = [
     (Rule::Recovery, When::Always),
     // Nothing else keeps a paused cluster's certificates from expiring.
     (Rule::Certificates, When::Always),
+    (Rule::CaKeys, When::Always),
     (Rule::Standalone, When::Managed),
     (Rule::Lineage, When::Managed),
     (Rule::DeletedRestore, When::Managed),
@@ -71,6 +77,7 @@ pub const RULES: [(Rule, When); 19] = [
     (Rule::Pods, When::Managed),
     (Rule::Learners, When::Managed),
     (Rule::Relays, When::Managed),
+    (Rule::CaRotation, When::Managed),
     (Rule::Growth, When::Managed),
     (Rule::NextStep, When::Always),
 ];

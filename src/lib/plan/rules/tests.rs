@@ -23,7 +23,7 @@ fn a_paused_or_unmanaged_cluster_still_gets_its_certificates_and_status() {
     for scope in [Scope { is_paused: true, ..LEADER }, Scope { is_managed: false, ..LEADER }] {
         assert_eq!(
             applied(scope),
-            [Deletion, Duplicate, Alarm, Kubeadm, Recovery, Certificates, NextStep]
+            [Deletion, Duplicate, Alarm, Kubeadm, Recovery, Certificates, CaKeys, NextStep]
         );
     }
 }

@@ -62,6 +62,7 @@ async fn run(
         Rule::Certificates => {
             apply::certificates::sign(context, view, &mut membership.unsigned).await?
         }
+        Rule::CaKeys => apply::ca_keys::distribute(context, view).await?,
         Rule::Standalone => apply::standalone::prepare(context, view, lifecycle).await?,
         Rule::Lineage => {
             apply::member_sync::run(context, view, membership, member_sync::lineage).await?
@@ -78,6 +79,7 @@ async fn run(
             apply::confirm::measure_learners(context, view, health, membership).await?
         }
         Rule::Relays => apply::relays::configure(context, view).await?,
+        Rule::CaRotation => apply::ca_rotation::request(context, view).await?,
         Rule::Growth => apply::growth::run(context, view, state).await?,
         Rule::NextStep => return next_step(context, view, state).await.map(Some),
     };

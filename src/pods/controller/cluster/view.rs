@@ -67,6 +67,7 @@ pub(crate) struct View {
 pub(crate) struct CaRotation {
     /// The CA in the Secret. The members may not trust it yet.
     pub(crate) secret: Arc<Ca>,
+    pub(crate) is_key_in_secret: bool,
     pub(crate) facts: Rotation,
     /// The name of the EtcdMember of each of the facts' nodes.
     pub(crate) names: Vec<String>,

@@ -62,6 +62,8 @@ pub(crate) fn blank(cluster: &str, node: &str, role: Role, lineage: i64) -> Etcd
         evicted: None,
         evictions: 0,
         node_gone: false,
+        ca_keys: None,
+        ca_rotation: None,
     }
 }
 

@@ -114,6 +114,8 @@ impl Simulation<'_> {
 
     pub(super) fn controller_args(&self, name: &str) -> ControllerArgs {
         ControllerArgs {
+            // The simulated Secret has the key.
+            ca_keys: etcd_operator_node::ca_keys::CaKeys::new("/nonexistent"),
             relay_port: Some(etcd_operator_relay::DEFAULT_PORT),
             namespace: NAMESPACE.into(),
             holder: format!("controller-{name}"),

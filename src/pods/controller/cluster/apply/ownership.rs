@@ -40,7 +40,7 @@ pub(crate) fn yield_if_cut_off(context: &Context, view: &View, state: &mut Lifec
     let previous = state.etcd_silence.take();
     if !view.mode.claims_datastore
         || view.status.cluster_id.is_none()
-        || view.credentials_error().is_some()
+        || view.credentials_error().is_some_and(|error| !error.is_of_this_node())
     {
         return;
     }

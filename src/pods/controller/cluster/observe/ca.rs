@@ -1,10 +1,11 @@
-//! Loads a cluster's CA from its Secret.
+//! Loads a cluster's CA from its Secret. If that has no key, the key is on the controller's node.
 
 use std::sync::Arc;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_etcd::client::Tls;
+use etcd_operator_node::ca_keys::CaKeys;
 use etcd_operator_pki::{self as pki, Ca};
 use etcd_operator_plan::lifecycle::ca_rotation::Access;
 use etcd_operator_plan::mode::{CaSource, Mode};
@@ -30,6 +31,7 @@ pub(super) struct Subject<'a> {
     pub(super) mode: &'a Mode,
     pub(super) members: &'a [EtcdMember],
     pub(super) nodes: &'a [Node],
+    pub(super) keys: &'a CaKeys,
     pub(super) now: Timestamp,
 }
 
@@ -124,11 +126,17 @@ impl Subject<'_> {
         let known = connections.credentials();
         let previous = known.and_then(|known| known.ca.clone());
         let is_unchanged = known.is_some_and(|known| known.version == version);
+        let data = secret.data.unwrap_or_default();
+        let field = |name: &str| data.get(name).map(|value| value.0.as_slice()).unwrap_or_default();
+        let key = Some(field("tls.key")).filter(|key| !key.trim_ascii().is_empty());
         let ca = match previous.clone().filter(|_| is_unchanged) {
             Some(ca) => ca,
-            None => parse(&name, secret)?,
+            None => Arc::new(self.parse(field("tls.crt"), key)?),
         };
-        let rotation = self.may_rotate().then(|| ca_rotation::observe(self, ca.clone()));
+        let rotation = self.may_rotate().then(|| CaRotation {
+            is_key_in_secret: key.is_some(),
+            ..ca_rotation::observe(self, ca.clone())
+        });
         let previous_id = previous.as_deref().map(Ca::id);
         let access = rotation.as_ref().map(|rotation| rotation.facts.access(previous_id));
         if let (Some(Access::Previous), Some(previous)) = (&access, previous) {
@@ -150,6 +158,22 @@ impl Subject<'_> {
             Some(Access::RefusedBy(node)) => Err(self.replaced(node.as_str())),
             Some(Access::Signer | Access::Previous) | None => Ok((ca, rotation)),
         }
+    }
+
+    /// Without a key in the Secret, the first certificate signs. A standalone cluster never gets the
+    /// datastore's keys.
+    fn parse(&self, certificates: &[u8], key: Option<&[u8]>) -> Result<Ca, CaError> {
+        let secret = self.secret_name();
+        let trusted = etcd_operator_tls::ca_ids(certificates);
+        let signer = trusted.first().filter(|_| self.mode.ca == CaSource::BootEtcd).cloned();
+        let key = match (key, signer) {
+            (None, Some(signer)) => match self.keys.read(&signer)? {
+                Some(key) => key,
+                None => return Err(CaError::KeyNotOnNode { secret, signer, trusted }),
+            },
+            (key, _) => key.unwrap_or_default().to_vec(),
+        };
+        Ok(Ca::for_members(&format!("Secret {secret}"), certificates, &key)?)
     }
 
     /// Whether the Secret has a CA that no member of this cluster has been given yet.
@@ -209,12 +233,6 @@ impl Subject<'_> {
     }
 }
 
-fn parse(name: &str, secret: Secret) -> Result<Arc<Ca>, CaError> {
-    let data = secret.data.unwrap_or_default();
-    let bytes = |key: &str| data.get(key).map(|value| value.0.as_slice()).unwrap_or_default();
-    Ok(Arc::new(Ca::for_members(&format!("Secret {name}"), bytes("tls.crt"), bytes("tls.key"))?))
-}
-
 /// The CAs in a member's spec, its signer first.
 fn issuer(member: &EtcdMember) -> Option<&str> {
     Some(&member.spec.certificates.as_ref()?.ca)
@@ -245,7 +263,8 @@ mod tests {
             let members = std::slice::from_ref(member);
             let mode = &Mode::PIVOTED;
             let now = Timestamp::EPOCH;
-            let subject = Subject { cluster: &cluster, mode, members, nodes: &[], now };
+            let keys = &CaKeys::new("/nonexistent");
+            let subject = Subject { cluster: &cluster, mode, members, nodes: &[], keys, now };
             subject.check_unchanged(&ca_with(key)).map_err(|error| error.to_string())
         };
         assert_eq!(check(Some("7"), &member, &key), Ok(()), "its certificate may be renewed");
@@ -255,6 +274,27 @@ mod tests {
         assert_eq!(check(None, &member, &other), Ok(()), "it may be corrected before the pivot");
         member.spec.seat = None;
         assert_eq!(check(Some("7"), &member, &other), Ok(()), "no member runs with the old one");
+    }
+
+    #[test]
+    fn only_the_datastore_signs_with_a_key_of_the_node_and_only_with_that_of_the_first_ca() {
+        let (dir, now, cluster) = (tempfile::tempdir().unwrap(), clock::now(), cluster(json!({})));
+        let keys = &CaKeys::new(dir.path().join("ca"));
+        let [(old, old_key), (new, new_key)] = [(); 2].map(|()| Ca::generate("ca", now).unwrap());
+        let store = |key: &str| keys.store(&pki::key_id(key.as_bytes()).unwrap(), key.as_bytes());
+        let parse = |mode: &Mode| {
+            let subject = Subject { cluster: &cluster, mode, members: &[], nodes: &[], keys, now };
+            subject.parse(format!("{new}{old}").as_bytes(), None)
+        };
+        store(&old_key).unwrap();
+        assert!(matches!(parse(&Mode::PIVOTED), Err(CaError::KeyNotOnNode { .. })));
+        store(&new_key).unwrap();
+        assert_eq!(
+            Some(parse(&Mode::PIVOTED).unwrap().id().into()),
+            pki::key_id(new_key.as_bytes())
+        );
+        let standalone = Mode { ca: CaSource::Dedicated, ..Mode::PIVOTED };
+        assert!(matches!(parse(&standalone), Err(CaError::Invalid(_))));
     }
 
     #[test]
@@ -271,7 +311,8 @@ mod tests {
         let mut connections = testing::state().connections;
         let mode = &Mode::PIVOTED;
         let members = &[member];
-        let subject = Subject { cluster: &cluster, mode, members, nodes: &[], now };
+        let keys = &CaKeys::new("/nonexistent");
+        let subject = Subject { cluster: &cluster, mode, members, nodes: &[], keys, now };
         assert!(matches!(subject.load(secret, &mut connections), Err(CaError::Replaced { .. })));
         assert_eq!(connections.credentials().unwrap().ca.as_ref().unwrap().pem(), certificate);
     }

@@ -133,6 +133,10 @@ fn compute(
     status.intent = view.foreign_intent(&context.args.holder).cloned();
     conditions::record(view, observed, &decision.plan, context.args.binary.as_deref(), &mut status);
     ca_rotation::record(view, &mut status);
+    if let Some((ca, rotation)) = status.ca.as_mut().zip(view.rotation.as_ref()) {
+        ca.key_in_secret = rotation.is_key_in_secret;
+        ca.next = super::observe::ca_keys::next_ca(view);
+    }
     let samples = gauges::samples(view, &state.health, &state.reported, observed, &status);
     context.args.metrics.set_cluster(&view.name(), Some(samples));
     status

@@ -113,6 +113,7 @@ impl Etcds {
             metrics_address: None,
             standalone: false,
             binary: None,
+            ca_keys: etcd_operator_node::ca_keys::CaKeys::new("/nonexistent"),
         };
         let config = kube::Config::new("http://127.0.0.1:1".parse().unwrap());
         (view, state, Context::new(args, config.try_into().unwrap(), Arc::new(Grpc)))
