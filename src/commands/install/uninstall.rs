@@ -15,7 +15,7 @@ use super::args::{self, Connection};
 use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
-use super::names::{CONFIG_MAP, GROUP};
+use super::names::{CONFIG_MAP, CONTROLLER, GROUP};
 use super::objects::{self, Id, items, name, strings, text};
 
 /// Remove the operator
@@ -79,12 +79,20 @@ async fn removable(
 }
 
 pub(crate) async fn remove(client: &Client, installed: &Installed) -> Result<(), InstallError> {
+    remove_keeping(client, installed, &kept_secret(client, installed).await?).await
+}
+
+/// `kept` starts the list of what stays.
+pub(crate) async fn remove_keeping(
+    client: &Client,
+    installed: &Installed,
+    kept: &str,
+) -> Result<(), InstallError> {
     let namespace = &installed.namespace;
     let (existing, used_crds) = removable(client, installed).await?;
     if existing.is_empty() {
         return Ok(());
     }
-    let kept = kept_secret(client, installed).await?;
     for id in &existing {
         if id.kind == "CustomResourceDefinition" {
             let consent =
@@ -99,6 +107,17 @@ pub(crate) async fn remove(client: &Client, installed: &Installed) -> Result<(),
     );
     let crds: String = used_crds.iter().map(|id| format!(", CRD {}", id.name)).collect();
     say!("Kept: {kept}the namespace, all files on the nodes{crds}");
+    Ok(())
+}
+
+/// Deletes what Helm does not know of.
+pub(crate) async fn remove_guards(
+    client: &Client,
+    installed: &Installed,
+) -> Result<(), InstallError> {
+    for id in left_by_the_controller(installed) {
+        objects::delete(client, &id).await?;
+    }
     Ok(())
 }
 
@@ -149,7 +168,11 @@ fn cluster_refusal(cluster: &Value) -> String {
         format!(
             "EtcdCluster {namespace}/{name} is this cluster's datastore; without the operator, its \
              members are not replaced and their certificates expire{}",
-            if can_abort { "; to undo the pivot: etcd-operator pivot --abort" } else { "" }
+            if can_abort {
+                "; to undo the pivot: etcd-operator pivot --abort"
+            } else {
+                "; to give a cluster of `boot` back to kubeadm: etcd-operator release"
+            }
         )
     } else {
         format!(
@@ -172,8 +195,8 @@ async fn partition_crds(client: &Client) -> Result<(Vec<Id>, Vec<Id>), InstallEr
     Ok((unused, used))
 }
 
-/// The pods go first. The ClusterRoleBinding goes last, because an interrupted run finds the
-/// namespace by it.
+/// The pods go first. The controller's ClusterRoleBinding goes last, because an interrupted run
+/// finds the namespace by it.
 fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, InstallError> {
     let namespace = installed.namespace.as_str();
     let mut ids: Vec<Id> = manifests::workloads(namespace)?.iter().map(Id::of).collect();
@@ -187,7 +210,7 @@ fn deletion_order(installed: &Installed, crds: Vec<Id>) -> Result<Vec<Id>, Insta
             .chain(&manifests::access(namespace)?)
             .map(Id::of),
     );
-    ids.sort_by_key(|id| id.kind == "ClusterRoleBinding");
+    ids.sort_by_key(|id| id.kind == "ClusterRoleBinding" && id.name == CONTROLLER);
     Ok(ids)
 }
 

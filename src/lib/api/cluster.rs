@@ -17,7 +17,7 @@ pub use pod::{PodPolicy, Resources};
 pub use reports::Reports;
 pub use spec::{
     CONTROL_PLANE_LABEL, CaRef, DEFAULT_CA_SECRET, DEFAULT_REPOSITORY, DEFAULT_VERSION,
-    EtcdCluster, EtcdClusterSpec, SelfHosted, StopBoot, TlsPolicy, default_version,
+    EtcdCluster, EtcdClusterSpec, Release, SelfHosted, StopBoot, TlsPolicy, default_version,
 };
 pub use status::{
     API_SERVERS_TRUST, CaStatus, CommandOrder, Deadline, EtcdClusterStatus, Founding, Intent,

@@ -98,7 +98,11 @@ pub fn install(paths: &Paths, member_name: &str, from: &Path) -> io::Result<()> 
     sync_dir(&paths.data)
 }
 
-fn exchange(one: &Path, other: &Path) -> io::Result<()> {
+/// Exchanges two names atomically.
+///
+/// # Errors
+/// When they are on different mounts, or the file system cannot do that.
+pub fn exchange(one: &Path, other: &Path) -> io::Result<()> {
     Ok(renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE)?)
 }
 

@@ -168,7 +168,8 @@ fn version_flags(etcd: &EtcdSettings, version: &EtcdVersion, start: &Start<'_>) 
 }
 
 /// The settings that override etcd's defaults.
-pub(crate) fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
+#[must_use]
+pub fn tuning_flags(etcd: &EtcdSettings) -> Vec<String> {
     let mut flags = Vec::new();
     for (flag, value) in [
         ("quota-backend-bytes", etcd.quota_backend_bytes),

@@ -13,6 +13,7 @@ mod lossy_proxy;
 mod lost_responses;
 mod proxy;
 mod refused_writes;
+mod release;
 mod restore;
 mod status;
 mod uninstall;

@@ -108,7 +108,7 @@ pub struct AdoptArgs {
 
 /// Runs `adopt`.
 pub fn main(args: &AdoptArgs) -> ExitCode {
-    super::run("etcd-operator adopt", adopt(args))
+    super::run("etcd-operator adopt", KubeadmError::Interrupted, adopt(args))
 }
 
 async fn adopt(args: &AdoptArgs) -> Result<(), KubeadmError> {

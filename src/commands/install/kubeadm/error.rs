@@ -1,6 +1,7 @@
 //! How `adopt` and `release` can fail, and the exit code for each failure.
 
 use etcd_operator_command::runtime::CommandError;
+use etcd_operator_node::files::PathError;
 use etcd_operator_types::HoldReason;
 
 use super::local::LocalError;
@@ -24,6 +25,14 @@ pub(super) enum KubeadmError {
     TimedOut(String),
     #[error("interrupted; the operator continues without this command")]
     Interrupted,
+    #[error("interrupted; run the command again to continue")]
+    Unfinished,
+    #[error(transparent)]
+    File(#[from] PathError),
+    #[error("{0}\nOnce that is resolved, run the command again on this node.")]
+    Step(String),
+    #[error("rolled back: {0}.\nOnce that is resolved, run the command again on this node.")]
+    Undone(String),
     #[error("EtcdCluster {0} was deleted")]
     Deleted(String),
 }
@@ -40,13 +49,14 @@ impl CommandError for KubeadmError {
         match self {
             Self::Install(InstallError::Checks(_)) => 6,
             Self::Install(error) => error.exit_code(),
-            Self::Local(_) | Self::Deleted(_) => 1,
+            Self::Local(_) | Self::File(_) | Self::Step(_) | Self::Deleted(_) => 1,
             Self::Blocked { .. }
             | Self::CheckFailed { .. }
             | Self::Failed(_)
+            | Self::Undone(_)
             | Self::NodeLost(_) => 3,
             Self::TimedOut(_) => 4,
-            Self::Interrupted => 130,
+            Self::Interrupted | Self::Unfinished => 130,
         }
     }
 }

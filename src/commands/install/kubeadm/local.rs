@@ -33,13 +33,13 @@ const DEFAULT_NAMESPACE: &str = "kube-system";
 pub(super) struct LocalArgs {
     /// Name of the EtcdCluster
     #[arg(long, default_value = DEFAULT_CLUSTER, value_name = "NAME")]
-    cluster: String,
+    pub(super) cluster: String,
     /// Namespace of the EtcdCluster
     #[arg(short, long, default_value = DEFAULT_NAMESPACE)]
     namespace: String,
     /// The kubelet's static pod directory
     #[arg(long, default_value = "/etc/kubernetes/manifests", value_name = "DIR")]
-    static_pod_path: PathBuf,
+    pub(super) static_pod_path: PathBuf,
     /// Directory for the operator's state
     #[arg(long, default_value = "/var/lib/etcd-operator", value_name = "DIR")]
     operator_root: PathBuf,
@@ -68,6 +68,8 @@ pub(super) enum LocalError {
          kept; run this command again"
     )]
     Changed(PathBuf),
+    #[error("--local is only for an adopted etcd; in a cluster of `boot`, leave it out")]
+    Pivoted,
 }
 
 impl LocalArgs {
@@ -77,9 +79,17 @@ impl LocalArgs {
             && [DEFAULT_CLUSTER, cluster].contains(&&*self.cluster)
     }
 
+    /// The paths without the data directory. kubeadm's manifest names that.
+    pub(super) fn paths(&self) -> Paths {
+        Paths::of(self.operator_root.join(&self.namespace).join(&self.cluster), PathBuf::new())
+    }
+
     pub(super) async fn release(&self) -> Result<(), LocalError> {
-        let dir = self.operator_root.join(&self.namespace).join(&self.cluster);
-        let paths = Paths::of(dir, PathBuf::new());
+        let paths = self.paths();
+        // The API server of such a node needs the relay.
+        if paths.api_server_pki().exists() && !paths.kubeadm_flag().exists() {
+            return Err(LocalError::Pivoted);
+        }
         let file = self.static_pod_path.join(MANIFEST);
         let of_manifest = |error| LocalError::Manifest(file.clone(), error);
         let manifest = Manifest::read(&file).map_err(of_manifest)?;
@@ -187,6 +197,10 @@ mod tests {
             static_pod_path: root.to_owned(),
             operator_root: root.to_owned(),
         };
+        let of_boot = args.paths().api_server_pki();
+        fs::create_dir(&of_boot).unwrap();
+        assert!(matches!(args.release().await, Err(LocalError::Pivoted)));
+        fs::remove_dir(of_boot).unwrap();
         args.release().await.unwrap();
         let left = Vec::from_iter(pods.into_iter().filter(|pod| root.join(pod).exists()));
         assert_eq!(left, ["drill-etcd-other.yaml"]);

@@ -1,6 +1,8 @@
-//! `etcd-operator adopt` and `release`. The controller does the work, and continues without them.
+//! `etcd-operator adopt` and `release`. For an adopted etcd the controller does the work, and
+//! continues without them. The release of a cluster of `boot` runs on its nodes.
 
 pub mod adopt;
+mod cleanup;
 mod discover;
 mod error;
 mod failed_check;
@@ -8,6 +10,7 @@ mod follow;
 mod goal;
 mod local;
 mod nodes;
+mod pivoted;
 pub mod release;
 pub mod stand_ins;
 
@@ -28,11 +31,15 @@ const EXIT_CODES: &str = "Exit codes:
   6    Refused; nothing was changed
   130  Interrupted; the operator continues without this command";
 
-fn run(name: &str, work: impl Future<Output = Result<(), KubeadmError>>) -> ExitCode {
+fn run(
+    name: &str,
+    if_interrupted: KubeadmError,
+    work: impl Future<Output = Result<(), KubeadmError>>,
+) -> ExitCode {
     runtime::command(name, async {
         tokio::select! {
             result = work => result.map(|()| 0),
-            () = shutdown_signal() => Err(KubeadmError::Interrupted),
+            () = shutdown_signal() => Err(if_interrupted),
         }
     })
 }

@@ -4,20 +4,19 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use etcd_operator_api::{EtcdCluster, EtcdMember};
+use etcd_operator_api::EtcdCluster;
 use etcd_operator_command::mode::Mode;
-use etcd_operator_command::output::{errln, say};
-use etcd_operator_command::progress::Follower;
+use etcd_operator_command::output::say;
 use etcd_operator_command::timeout::parse_seconds;
-use etcd_operator_types::names::CLUSTER_LABEL;
-use k8s_openapi::api::core::v1::Node;
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
+use super::cleanup::{await_cleanup, notes_on_keys};
 use super::error::{KubeadmError, has_failed};
 use super::follow::follow;
 use super::goal::Goal;
 use super::local::LocalArgs;
+use super::pivoted::{self, Options};
 use crate::args::Connection;
 use crate::default_backup;
 use crate::error::InstallError;
@@ -26,19 +25,28 @@ use crate::objects::{self, set, text};
 use crate::retry;
 use crate::uninstall;
 
-/// How long the kubelets may take to delete the mirror pods of the keepers.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(120);
-
-/// Give an adopted etcd back to kubeadm
+/// Give etcd back to kubeadm
 ///
-/// Puts kubeadm's manifests back, one node at a time, and then removes the operator. Backups stay
-/// on the nodes. It is safe to run again.
+/// For an adopted etcd, it puts kubeadm's manifests back, one node at a time. For a cluster of
+/// `boot`, run it as root on each control-plane node in turn. It then removes the operator. Backups
+/// stay on the nodes. It is safe to run again.
 #[derive(Args, Debug)]
-#[command(after_long_help = super::EXIT_CODES)]
+#[command(after_long_help = "Exit codes:
+  0    Complete; in a cluster of `boot`, complete on this node
+  1    A request or a step on the node failed
+  2    Invalid flag or file
+  3    Blocked, or a member's change was rolled back
+  4    Timed out; the operator continues
+  6    Refused; nothing was changed
+  130  Interrupted; run the command again")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub struct ReleaseArgs {
     /// With one or two members, accept that the API pauses for more than 4 s
     #[arg(long)]
     allow_pause: bool,
+    /// In a cluster of `boot`, only check the cluster and this node, and change nothing
+    #[arg(long)]
+    check: bool,
     /// Try again after the release of a member has failed
     #[arg(long)]
     retry: bool,
@@ -51,7 +59,7 @@ pub struct ReleaseArgs {
     #[command(flatten)]
     connection: Connection,
     /// Release only the node on which this runs, at once and without the API
-    #[arg(long, help_heading = "On a node", conflicts_with_all = ["allow_pause", "keep_operator", "retry"])]
+    #[arg(long, help_heading = "On a node", conflicts_with_all = ["allow_pause", "check", "keep_operator", "retry"])]
     local: bool,
     #[command(flatten)]
     node: LocalArgs,
@@ -59,29 +67,51 @@ pub struct ReleaseArgs {
 
 /// Runs `release`.
 pub fn main(args: &ReleaseArgs) -> ExitCode {
-    super::run("etcd-operator release", async {
+    super::run("etcd-operator release", KubeadmError::Unfinished, async {
         if args.local { Ok(args.node.release().await?) } else { release(args).await }
     })
 }
 
 async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
+    let timeout = Duration::from_secs(args.timeout);
+    if !args.check {
+        pivoted::settle(&args.node, timeout).await?;
+    }
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
-    let adopted =
-        installed.own_clusters().find(|cluster| cluster.pointer("/spec/kubeadm").is_some());
-    if let Some(name) = adopted.and_then(|cluster| text(cluster, "/metadata/name"))
+    let datastore = installed.datastore();
+    if let Some(name) = datastore.and_then(|cluster| text(cluster, "/metadata/name"))
         && !args.node.may_mean(&installed.namespace, name)
     {
         return Err(KubeadmError::refused(format!(
-            "--cluster and --namespace do not name the adopted EtcdCluster, which is {}/{name}",
+            "--cluster and --namespace do not name the datastore's EtcdCluster, which is {}/{name}",
             installed.namespace
         )));
+    }
+    let adopted =
+        installed.own_clusters().find(|cluster| cluster.pointer("/spec/kubeadm").is_some());
+    if let Some(pivoted) = datastore.filter(|_| adopted.is_none()) {
+        if args.keep_operator {
+            return Err(KubeadmError::refused(
+                "--keep-operator is only for an adopted etcd; leave it out, and install the \
+                 operator again afterwards",
+            ));
+        }
+        let options =
+            Options { allows_pause: args.allow_pause, is_check_only: args.check, timeout };
+        return pivoted::release(&client, &installed, objects::name(pivoted), &options).await;
+    }
+    if args.check {
+        return Err(KubeadmError::refused("--check is only for a cluster of `boot`; leave it out"));
+    }
+    if datastore.is_none() && pivoted::finish::is_pending(&client).await? {
+        return pivoted::finish::remove_operator(&client, &installed.namespace).await;
     }
     match adopted {
         Some(cluster) => release_cluster(args, &client, &installed.namespace, cluster).await?,
         // An earlier run may have been interrupted after it had deleted the EtcdCluster.
         None if installed.mode() == Mode::ADOPTED || installed.controller.is_none() => {}
-        None => return Err(KubeadmError::refused("this cluster's etcd was not adopted")),
+        None => return Err(KubeadmError::refused("the operator does not run this cluster's etcd")),
     }
     let installed = await_cleanup(&client, &installed.namespace).await?;
     say!("kubeadm's own pods run etcd.");
@@ -125,84 +155,4 @@ async fn release_cluster(
         etcd_operator_command::output::errln!("Note: {note}");
     }
     Ok(())
-}
-
-/// What the deleted EtcdCluster has said about keys, and how to say it again after a new adoption.
-/// No EtcdBackup can keep that, because only the EtcdCluster may allow a recipient of the CAs' keys.
-fn notes_on_keys(spec: &etcd_operator_api::cluster::EtcdClusterSpec) -> Vec<String> {
-    let flags = |keys: &[String]| {
-        Vec::from_iter(keys.iter().map(|key| format!("--recipient {key}"))).join(" ")
-    };
-    let mut notes = Vec::new();
-    if let Some(keys) = &spec.backup_encryption {
-        notes.push(format!(
-            "the backups were encrypted. To keep that if you adopt again, pass: {}{}",
-            flags(&keys.recipients),
-            if spec.backup_keys { " --backup-keys" } else { "" }
-        ));
-    }
-    if spec.backup_keys && !spec.backup_key_recipients.is_empty() {
-        notes.push(format!(
-            "the control plane's keys are no longer backed up. If you adopt again, then run: \
-             kubectl etcd offsite {}",
-            flags(&spec.backup_key_recipients)
-        ));
-    }
-    notes
-}
-
-/// Deletes the released EtcdMembers. Those of a datastore have no owner, so they are not
-/// garbage-collected.
-async fn delete_members(client: &Client, namespace: &str) -> Result<(), InstallError> {
-    let api = Api::<EtcdMember>::namespaced(client.clone(), namespace);
-    let members = match objects::list(api.clone(), CLUSTER_LABEL).await {
-        // An earlier run has removed the CRD.
-        Err(kube::Error::Api(status)) if status.code == 404 => return Ok(()),
-        members => members.map_err(InstallError::api("cannot list the EtcdMembers"))?,
-    };
-    for member in members {
-        let status = member.status.as_ref().and_then(|status| status.kubeadm.as_ref());
-        let is_removed = status.is_none_or(|status| !status.installed);
-        if member.spec.kubeadm.is_some()
-            && (is_removed || !has_node(client, &member.spec.node_name).await?)
-        {
-            let deleted = retry::delete(&api, &member).await;
-            deleted.map_err(InstallError::api("cannot delete the EtcdMembers"))?;
-        }
-    }
-    Ok(())
-}
-
-/// Without its Node, no agent would ever report that a member's pods are gone.
-async fn has_node(client: &Client, name: &str) -> Result<bool, InstallError> {
-    let nodes = Api::<Node>::all(client.clone());
-    let node = retry::retried(|| nodes.get_metadata_opt(name)).await;
-    node.map(|node| node.is_some()).map_err(InstallError::api(format!("cannot read Node {name}")))
-}
-
-async fn await_cleanup(client: &Client, namespace: &str) -> Result<Installed, KubeadmError> {
-    let mut follower = Follower::new(CLEANUP_TIMEOUT)
-        .every(Duration::from_secs(1))
-        .printing(|_, text| errln!("Still waiting: {text}"));
-    follower.waiting_for = "some EtcdMembers or their pods still exist".into();
-    while follower.next_poll().await {
-        delete_members(client, namespace).await?;
-        let installed = Installed::read(client, None).await?;
-        if !installed.has_members() || !installed.clusters.is_empty() {
-            return Ok(installed);
-        }
-    }
-    Err(KubeadmError::TimedOut(follower.waiting_for))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_keys_that_offsite_has_set_up_are_not_dropped_silently() {
-        let spec = json!({"backupKeys": true, "backupKeyRecipients": ["age1a"]});
-        let notes = notes_on_keys(&serde_json::from_value(spec).unwrap()).concat();
-        assert!(notes.ends_with("kubectl etcd offsite --recipient age1a"), "{notes}");
-    }
 }

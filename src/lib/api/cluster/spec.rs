@@ -79,6 +79,10 @@ use crate::serde_helpers::any_value;
 #[serde(rename_all = "camelCase")]
 #[x_kube(validation = Rule::new("!has(oldSelf.selfHosted) || has(self.selfHosted)")
     .message("spec.selfHosted: cannot be removed; the cluster's API server depends on this etcd"))]
+#[x_kube(validation = Rule::new("!has(self.selfHosted) || !has(self.selfHosted.release) || \
+        (has(self.paused) && self.paused)")
+    .message("spec.paused: must stay true during a release, because the operator would replace \
+              kubeadm's members; finish it with `etcd-operator release`"))]
 #[x_kube(validation = Rule::new("has(self.selfHosted) || !has(self.TLS) || !has(self.TLS.ca) || \
         self.TLS.ca.secretName != 'etcd-ca'")
     .message("spec.TLS.ca.secretName: etcd-ca is the CA of the cluster's own datastore; name \
@@ -275,6 +279,12 @@ impl EtcdClusterSpec {
         self.self_hosted.is_some() || self.kubeadm.is_some()
     }
 
+    /// The progress of `etcd-operator release` in a cluster of `boot`, once it has begun.
+    #[must_use]
+    pub fn release(&self) -> Option<&Release> {
+        self.self_hosted.as_ref()?.release.as_ref()
+    }
+
     /// The public keys to which its backups are encrypted, if any.
     #[must_use]
     pub fn recipients(&self) -> Vec<String> {
@@ -390,6 +400,21 @@ pub struct SelfHosted {
     /// How to stop a boot etcd that is not a static pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop_boot: Option<StopBoot>,
+    /// Progress of `etcd-operator release`, which gives the cluster back to kubeadm. Only that
+    /// command writes this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<Release>,
+}
+
+/// Progress of a release.
+#[derive(JsonSchema, Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
+pub struct Release {
+    /// Name of the node whose release has begun and not finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// Names of the nodes that are released.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub done: Vec<String>,
 }
 
 /// How to stop a boot etcd that is not a static pod. The only value is Command: `etcd-operator
