@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_agent::relay::Relay;
-use etcd_operator_agent::{AgentArgs, Problem};
+use etcd_operator_agent::{AgentArgs, KeyDirs, Problem};
 use etcd_operator_api::validate::is_name;
 use etcd_operator_client::clock;
 use etcd_operator_node::contract::Paths;
@@ -162,6 +162,24 @@ impl<'a> NodeRelay<'a> {
         self.args.paths(&self.flags.cluster)
     }
 
+    pub(crate) fn key_dirs(&self) -> KeyDirs<'_> {
+        KeyDirs::new(&self.args, &self.flags.cluster)
+    }
+
+    /// Creates the missing directories for the node's and its API server's keys, where `kubeadm
+    /// reset` erases them.
+    pub(crate) fn create_key_dirs(&self) -> Result<(), InstallError> {
+        let dirs = [self.paths().pki(), self.paths().api_server_pki()];
+        Ok(dirs.iter().try_for_each(|dir| self.key_dirs().create(dir))?)
+    }
+
+    /// Like [`Self::create_key_dirs`], and also moves the keys that `kubeadm join`, `rebuild` or the
+    /// administrator has written. No API server may be serving with those.
+    pub(crate) fn move_keys(&self) -> Result<(), InstallError> {
+        let dirs = [self.paths().pki(), self.paths().api_server_pki()];
+        Ok(dirs.iter().try_for_each(|dir| self.key_dirs().move_in(dir))?)
+    }
+
     pub(crate) fn manifest(&self) -> PathBuf {
         self.relay().manifest()
     }
@@ -210,13 +228,16 @@ impl<'a> NodeRelay<'a> {
     fn check_ca(&self, ca: &Ca) -> Result<(), InstallError> {
         let file = self.paths().pki().join("ca.crt");
         match std::fs::read_to_string(&file) {
-            Ok(trusted) if !pki::is_same(&trusted, ca.pem()) => Err(InstallError::OtherCa(file)),
+            Ok(trusted) if !pki::is_same(&trusted, ca.pem()) => {
+                Err(InstallError::OtherCa(file.canonicalize().unwrap_or(file)))
+            }
             Ok(_) | Err(_) => Ok(()),
         }
     }
 
     /// Writes the certificates that are missing. The controller replaces them with its own.
     pub(crate) fn sign(&self, ca: &Ca) -> Result<(), InstallError> {
+        self.key_dirs().create(&self.paths().pki())?;
         self.check_ca(ca)?;
         let (server, client) = self.relay().certificate_requests()?;
         let sign = |request: &str, usage| {

@@ -23,3 +23,11 @@ pub const REJOIN: &str = "etcd.database.coreos.com/rejoin";
 pub const AGENT: &str = "etcd-operator-agent";
 /// The ConfigMap with the operator's settings.
 pub const CONFIG_MAP: &str = "etcd-operator";
+/// The directory on a node for the operator's private keys. `kubeadm reset` erases it.
+pub const KEYS_ROOT: &str = "/etc/kubernetes/pki/etcd-operator";
+
+/// The directory in [`KEYS_ROOT`] with a node's own keys for one cluster.
+#[must_use]
+pub fn keys_dir(namespace: &str, cluster: &str) -> String {
+    format!("{KEYS_ROOT}/{namespace}/{cluster}")
+}

@@ -8,6 +8,7 @@ use etcd_operator_relay::status::Status;
 use crate::context::MemberContext;
 use crate::host::files;
 use crate::host::static_pods::Priority;
+use crate::key_dirs::KeyDirs;
 use crate::member::certificates::{self, CaChange};
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};
@@ -97,6 +98,9 @@ pub(crate) fn sync_pki(
     let spec = &context.member.spec;
     let args = context.args();
     let cluster = context.cluster();
+    if report.record(KeyDirs::new(args, cluster).link(pki)).is_none() {
+        return false;
+    }
     let offer = spec.certificates.clone().map(|certificates| {
         let is_in_use = keys == KeySet::Member
             && (seat::has_member(args, cluster) || Relay::new(args, cluster).has_reached_etcd());
@@ -118,6 +122,7 @@ fn sync_api_server_pki(context: &MemberContext, report: &mut Report) {
     if !pki.is_dir() {
         return;
     }
+    report.record(KeyDirs::new(context.args(), context.cluster()).link(&pki));
     let offer = spec.certificates.clone().map(|Certificates { ca, api_server, .. }| {
         let client = api_server.unwrap_or_default();
         (Certificates { ca, peer: None, server: None, client, api_server: None }, CaChange::Refused)

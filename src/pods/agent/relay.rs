@@ -25,6 +25,7 @@ use crate::args::AgentArgs;
 use crate::context::MemberContext;
 use crate::host::static_pods::{self, Access, OPERATOR_VOLUME, Priority};
 use crate::host::{binary, files, sockets};
+use crate::key_dirs::KeyDirs;
 use crate::member::keys::{self, KeySet};
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
@@ -261,6 +262,7 @@ impl<'a> Relay<'a> {
             ..static_pods::host_pod(Priority::NODE_CRITICAL)
         };
         static_pods::mount(&mut spec, OPERATOR_VOLUME, &path, Access::Write);
+        KeyDirs::new(self.args, self.cluster).extend_pod(&mut spec);
         kubeadm::extend_pod(self, config, &mut spec);
         static_pods::encode(&Pod {
             metadata: ObjectMeta {

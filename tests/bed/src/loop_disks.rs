@@ -94,7 +94,8 @@ impl Disk {
         DISKS.map(|(path, name, size)| Self {
             image: layout.disk(node, &format!("{name}.img")),
             size,
-            mount_point: Path::new(RUN).join("disks").join(&node.name).join(name),
+            // The node's relative links from one disk to the other also work on the host.
+            mount_point: Path::new(RUN).join("disks").join(&node.name).join(path),
             link: layout.disk(node, path),
             store: (path == "var/lib").then(|| layout.disk(node, "containerd")),
         })

@@ -7,10 +7,10 @@ use std::process::Command;
 use etcd_operator_pki::validity;
 use serde_json::json;
 
-use super::{ADDRESS, CA, CONFIG, Disk, OWN};
+use super::{ADDRESS, CA, CONFIG, Disk, KEYS, OWN};
 use crate::doctor::harness::text;
 
-fn kubeadm_path() -> PathBuf {
+pub(super) fn kubeadm_path() -> PathBuf {
     PathBuf::from(std::env::var("KUBE_BIN").unwrap()).join("kubeadm")
 }
 
@@ -165,7 +165,7 @@ fn the_printed_steps_give_etcds_ca_the_validity_of_the_configuration() {
     let own = disk.write("own.yaml", &document("Cluster", of_100_years));
     let printed = disk.boot(&[ADDRESS, "--config", &own], 0, "kubeadm init phase certs etcd-ca");
 
-    for dir in [disk.path("etc/kubernetes/pki/etcd"), disk.path(OWN)] {
+    for dir in ["etc/kubernetes/pki/etcd", KEYS, OWN].map(|dir| disk.path(dir)) {
         assert!(printed.contains(dir.to_str().unwrap()), "{printed}");
         fs::remove_dir_all(dir).unwrap();
     }

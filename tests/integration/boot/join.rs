@@ -12,7 +12,7 @@ use crate::doctor::harness::doctor;
 
 const API_SERVER: &str = "etc/kubernetes/manifests/kube-apiserver.yaml";
 
-fn write_api_server(disk: &Disk, relay_port: u16, certificate: &str) {
+pub(super) fn write_api_server(disk: &Disk, relay_port: u16, certificate: &str) {
     let servers = format!("--etcd-servers=https://127.0.0.1:{relay_port}");
     let command = ["kube-apiserver", &servers, &format!("--etcd-certfile={certificate}")];
     let container = json!({"name": "kube-apiserver", "command": command});
@@ -51,7 +51,7 @@ fn doctor_names_the_relay_for_which_a_join_waits() {
     assert!(
         relay.contains("https://192.0.2.1:2379") && relay.contains("https://[2001:db8::1]:2379")
     );
-    assert!(!disk.path(OWN).join("pki").exists() && disk.path(RELAY).exists());
+    assert!(!disk.path(OWN).join("pki/client.key").exists() && disk.path(RELAY).exists());
 }
 
 #[test]

@@ -4,6 +4,7 @@ mod addresses;
 mod config;
 mod join;
 mod join_commands;
+mod reset;
 
 use std::fs;
 use std::os::unix::process::CommandExt as _;
@@ -23,6 +24,7 @@ const RELAY: &str = "etc/kubernetes/manifests/relay-etcd-kube-etcd.yaml";
 const CONFIG: &str = "etc/kubernetes/kubeadm-boot.yaml";
 const CA: &str = "etc/kubernetes/pki/etcd/ca.crt";
 const OWN: &str = "var/lib/etcd-operator/kube-system/kube-etcd";
+const KEYS: &str = "etc/kubernetes/pki/etcd-operator/kube-system/kube-etcd";
 const LOG: &str = "var/lib/etcd-boot/member/wal/0.wal";
 const ADDRESS: &str = "--apiserver-advertise-address=192.0.2.1";
 
@@ -218,7 +220,7 @@ fn no_other_user_can_replace_a_file_under_any_umask() {
         let script = format!(
             "umask 022; mkdir -p etc/kubernetes/manifests
              umask 000; \"$0\" {line} --host-root . > /dev/null 2>&1
-             find . -mindepth 1 -perm /022"
+             find . -mindepth 1 ! -type l -perm /022"
         );
         let mut shell = Command::new("sh");
         shell.args(["-ec", &script, crate::operator_path()]).current_dir(&disk.0);

@@ -210,6 +210,10 @@ fn write(
 ) -> Result<()> {
     let (manifest, others): (Vec<_>, Vec<_>) =
         files.iter().partition(|file| file.path.ends_with(boot::MANIFEST));
+    match progress {
+        Progress::NotStarted => relay.move_keys()?,
+        Progress::Started => relay.create_key_dirs()?,
+    }
     others.into_iter().try_for_each(|file| file.write(relay))?;
     create_dir(&relay.args.static_pods())?;
     create_dir(&relay.args.local_path(&etcd.data_dir))?;

@@ -26,6 +26,7 @@ use super::{create_dir, kubelet, traces};
 use crate::node_relay::{NodeRelay, OWN_LINKAGE};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+const API_SERVER: &str = "kube-apiserver.yaml";
 const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
 pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()> {
@@ -61,12 +62,27 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
     } else {
         let earlier = Manifest::read(&manifest).ok().flatten();
         create_dir(&relay.args.static_pods())?;
+        if has_other_way_to_etcd(relay)? {
+            relay.create_key_dirs()?;
+        } else {
+            relay.move_keys()?;
+        }
         relay.install_anew(args.join.clone(), &image)?;
         report(&manifest, &image, earlier.as_ref().map(Manifest::image));
     }
     warn_of_taken_port(args, relay);
     warn_of_other_interface(args, relay);
     Ok(())
+}
+
+/// Whether the node has an API server that may be serving without the relay. Its container would
+/// lose the keys that are moved. One that waits for the relay exits, and finds them at its next start.
+fn has_other_way_to_etcd(relay: &NodeRelay<'_>) -> Result<bool> {
+    let url = relay.url()?;
+    Ok(match Manifest::read(&relay.args.static_pods().join(API_SERVER)) {
+        Ok(manifest) => manifest.is_some_and(|pod| pod.value("etcd-servers") != Some(url)),
+        Err(_) => true,
+    })
 }
 
 fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
@@ -85,7 +101,7 @@ fn report(manifest: &Path, image: &str, earlier_image: Option<&str>) {
 /// node writes the API server's manifest before the kubelet's kubeconfig.
 fn check_is_no_worker(relay: &NodeRelay<'_>) -> Result<()> {
     let has_joined = relay.args.local_path(Path::new(KUBELET_KUBECONFIG)).exists();
-    if !has_joined || relay.args.static_pods().join("kube-apiserver.yaml").exists() {
+    if !has_joined || relay.args.static_pods().join(API_SERVER).exists() {
         return Ok(());
     }
     Err(BootError::Refused(format!(
@@ -165,7 +181,7 @@ async fn check_reachable(members: &[String]) -> Result<()> {
     )))
 }
 
-/// A node that joins again after `kubeadm reset` still has its certificates, and its relay uses them.
+/// A node that has kept its certificates from an earlier cluster would start its relay with them.
 async fn is_rejected(own: &Tls, members: &[String]) -> bool {
     let Ok(tls) = client_config(&own.ca, Some((&own.cert, &own.key))) else { return true };
     let call = async |member: &String| {

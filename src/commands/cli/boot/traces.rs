@@ -1,7 +1,7 @@
 //! Finds another etcd on the node, and the files that an earlier cluster has left there.
 //!
 //! `kubeadm reset` removes the manifests, the keys and `/var/lib/etcd`. Boot etcd's data and the
-//! operator's directory stay.
+//! operator's directory stay, with links that lead nowhere in place of its keys.
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, TcpListener};

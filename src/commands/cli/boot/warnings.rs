@@ -114,9 +114,10 @@ fn ignored_ca_validity(relay: &NodeRelay<'_>, config: &Config) -> Option<String>
     let validity = config.ca_validity().filter(|time| !DEFAULT_CA_VALIDITY.contains(time))?;
     Some(format!(
         "caCertificateValidityPeriod of --config has no effect on etcd's CA, which `boot` generates \
-         for 10 years. To get {validity}, do this before `kubeadm init`: delete {} and {}, run \
-         `kubeadm init phase certs etcd-ca` with your --config, and run `boot` again",
+         for 10 years. To get {validity}, do this before `kubeadm init`: delete {}, {} and {}, \
+         run `kubeadm init phase certs etcd-ca` with your --config, and run `boot` again",
         relay.args.local_path(&config.pki_dir()).display(),
+        relay.key_dirs().parent().display(),
         relay.paths().dir.display()
     ))
 }

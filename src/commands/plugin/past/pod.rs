@@ -11,6 +11,7 @@ use std::path::Path;
 use etcd_operator_client::unique_id;
 use etcd_operator_past::Question;
 use etcd_operator_past::pod::{Request, Source};
+use etcd_operator_types::names::{KEYS_ROOT, keys_dir};
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume, VolumeMount};
 use serde_json::{Value, json};
 
@@ -18,6 +19,9 @@ use super::Place;
 use crate::error::KubectlError;
 
 pub(super) const PREPARE: &str = "prepare";
+/// The volume through which the agent keeps kubeadm's copy of the CA current. The certificates of an
+/// adopted member come through another volume.
+const KUBEADM_CA_VOLUME: &str = "etcd-pki";
 pub(super) const PORT: u16 = 6443;
 const FILE_DIR: &str = "/from";
 /// The annotation with the secrets that a backup needs, and the directory in which it appears.
@@ -115,7 +119,8 @@ fn prepare_container(
         dir: WORK.into(),
     };
     let agent = place.agent.containers.first().cloned().unwrap_or_default();
-    let mut mounts = borrow(&place.agent, "agent", |volume| volume.host_path.is_some(), volumes);
+    let mut mounts =
+        agent_mounts(&place.agent, &keys_dir(&place.namespace, &place.cluster), volumes);
     let field = json!({"fieldPath": format!("metadata.annotations['{IDENTITY}']")});
     let items = json!([{"path": "sealed", "fieldRef": field}]);
     volumes.push(json!({"name": "identity", "downwardAPI": {"items": items}}));
@@ -172,6 +177,23 @@ fn container(name: &str, image: Option<&str>, memory: &str, mut mounts: Vec<Valu
         },
         "volumeMounts": mounts,
     })
+}
+
+/// Adds the agent's directories of the node. Of its keys, those are only the ones in `own_keys`, and
+/// not the CA's.
+fn agent_mounts(agent: &PodSpec, own_keys: &str, volumes: &mut Vec<Value>) -> Vec<Value> {
+    let has_all_keys =
+        |volume: &Volume| volume.host_path.as_ref().is_some_and(|host| host.path == KEYS_ROOT);
+    let has_ca_key = |volume: &Volume| has_all_keys(volume) || volume.name == KUBEADM_CA_VOLUME;
+    let is_needed = |volume: &Volume| volume.host_path.is_some() && !has_ca_key(volume);
+    let mut mounts = borrow(agent, "agent", is_needed, volumes);
+    if agent.volumes.iter().flatten().any(has_all_keys) {
+        // A node that keeps its keys in the operator's directory lacks this one.
+        let host = json!({"path": own_keys, "type": "DirectoryOrCreate"});
+        volumes.push(json!({"name": "keys", "hostPath": host}));
+        mounts.push(json!({"name": "keys", "mountPath": own_keys, "readOnly": true}));
+    }
+    mounts
 }
 
 /// Adds some of another pod's volumes, and returns their mounts, which are read-only.
@@ -247,4 +269,28 @@ fn api_server_command(place: &Place, port: u16) -> Vec<String> {
         command.extend(place.flag(name).into_iter().map(|value| format!("--{name}={value}")));
     }
     command
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pod_gets_the_nodes_keys_and_not_those_of_the_ca() {
+        let agent = json!({
+            "containers": [{"name": "agent", "volumeMounts": [
+                {"name": "keys", "mountPath": KEYS_ROOT},
+                {"name": "etcd-pki", "mountPath": "/mnt/kubeadm-etcd-pki"},
+            ]}],
+            "volumes": [
+                {"name": "keys", "hostPath": {"path": KEYS_ROOT}},
+                {"name": "etcd-pki", "hostPath": {"path": "/etc/kubernetes/pki/etcd"}},
+            ],
+        });
+        let (own_keys, mut volumes) = (keys_dir("kube-system", "kube-etcd"), Vec::new());
+        let mounts = agent_mounts(&serde_json::from_value(agent).unwrap(), &own_keys, &mut volumes);
+        assert_eq!((volumes.len(), mounts.len()), (1, 1));
+        assert_eq!(volumes[0]["hostPath"]["path"], own_keys);
+        assert_eq!(mounts[0]["mountPath"], own_keys);
+    }
 }

@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use super::static_pods::{self, Access, OPERATOR_VOLUME};
 use super::{files, kubeadm};
 use crate::args::AgentArgs;
+use crate::key_dirs::KeyDirs;
 use crate::problem::Problem;
 
 /// The label of helper pods, whose value is the cluster's name. Members have another label, so
@@ -36,6 +37,7 @@ pub(crate) fn pod(
         ..PodSpec::default()
     };
     static_pods::mount(&mut spec, OPERATOR_VOLUME, &dir, Access::Write);
+    KeyDirs::new(args, cluster).extend_pod(&mut spec);
     kubeadm::extend_pod(&mut spec, args, cluster);
     let metadata = ObjectMeta {
         labels: Some([(CLUSTER_LABEL.to_owned(), cluster.to_owned())].into()),

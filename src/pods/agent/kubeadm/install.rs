@@ -113,6 +113,10 @@ impl Node<'_> {
         if is_new && !paths.tombstone().exists() {
             files::write(&paths.tombstone(), b"", files::SECRET)?;
         }
+        // `kubeadm reset` leaves this link on a node that belonged to a pivoted cluster.
+        if paths.pki().is_symlink() && !paths.pki().exists() {
+            files::remove(&paths.pki())?;
+        }
         files::make_dir(&paths.pki(), 0o700)?;
         let data = paths.data.as_os_str().as_encoded_bytes();
         files::write_if_changed(&paths.kubeadm_flag(), data, files::SECRET)?;

@@ -20,6 +20,7 @@ use crate::args::{AgentArgs, agent_dir};
 use crate::host::file_cache::FileCache;
 use crate::host::files;
 use crate::host::static_pods::{self, Priority};
+use crate::key_dirs::KeyDirs;
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
 
@@ -77,7 +78,9 @@ pub(crate) fn apply(
             // Only new manifests are checked, so that a running member stays managed when the
             // allowed images change.
             allow_image("spec.seat.image", &seat.pod.image, &args.allowed_image_prefixes)?;
-            static_pods::encode(&render(&inputs, &digest, &uid_seed(&paths)?, priority))?
+            let mut pod = render(&inputs, &digest, &uid_seed(&paths)?, priority);
+            KeyDirs::new(args, cluster).extend_pod(pod.spec.get_or_insert_default());
+            static_pods::encode(&pod)?
         }
     };
     write(args, cluster, &text)
@@ -147,13 +150,18 @@ fn keep_existing(
 
 /// Writes the agent's copy and then the manifest. Returns whether the manifest changed.
 pub(super) fn write(args: &AgentArgs, cluster: &str, text: &str) -> Result<bool, Problem> {
-    let copy = agent_dir(&args.paths(cluster)).join(COPY);
+    let copy = copy_path(&args.paths(cluster));
     files::write_if_changed(&copy, text.as_bytes(), files::SECRET)?;
     files::write_if_changed(&path(args, cluster), text.as_bytes(), files::SECRET)
 }
 
 fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
     args.static_pods().join(StaticPod::Member.file_name(cluster))
+}
+
+/// The agent's copy of the manifest.
+pub(crate) fn copy_path(paths: &Paths) -> PathBuf {
+    agent_dir(paths).join(COPY)
 }
 
 /// Fails if another file defines the member's pod too.
@@ -192,7 +200,7 @@ pub(crate) fn status(
 }
 
 fn saved_copy(args: &AgentArgs, cluster: &str) -> Result<Option<Manifest>, Problem> {
-    read_from(&agent_dir(&args.paths(cluster)).join(COPY))
+    read_from(&copy_path(&args.paths(cluster)))
 }
 
 fn read_from(path: &Path) -> Result<Option<Manifest>, Problem> {
