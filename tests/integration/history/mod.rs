@@ -10,6 +10,7 @@ mod descent;
 mod encryption;
 pub mod faults;
 mod fold;
+mod handover;
 pub mod harness;
 mod kinds;
 mod page_sizes;

@@ -14,7 +14,9 @@ use tokio::fs::{self, File};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::time::timeout;
 
+use crate::error::Error;
 use crate::history::{Catalog, Segment, former_copy};
+use crate::keys;
 use crate::manifest::{MANIFEST, Name};
 use crate::space::SpaceCheck;
 use crate::store::Store;
@@ -41,10 +43,10 @@ pub struct Owner {
     pub cluster_uid: String,
 }
 
-/// All files of another node's copy. Dropping this removes those that were not installed.
+/// All files of another node's copy, verified. Dropping this removes those that were not installed.
 pub struct Received {
     owner: Owner,
-    /// The files are named by their index, so that no reader takes them for a backup.
+    /// It is a store of its own. Readers of the own copy ignore such a subdirectory.
     dir: TempDir,
     names: Vec<String>,
 }
@@ -98,7 +100,10 @@ async fn list(owner: &Owner) -> io::Result<Vec<(String, u64)>> {
         files.extend([(backup.name.data(), backup.manifest.bytes), (backup.name.manifest(), 0)]);
     }
     if files.is_empty() {
-        return Err(io::Error::other("the copy has no snapshot"));
+        return Err(io::Error::other(
+            "the copy has no snapshot that its recorded changes have reached; if that lasts, see \
+             this node's entry in status.recordings of the EtcdBackup",
+        ));
     }
     let keys = std::fs::read_dir(owner.dir.join(KEYS)).into_iter().flatten().flatten();
     let keys = keys.map(|entry| format!("{KEYS}/{}", entry.file_name().to_string_lossy()));
@@ -110,7 +115,7 @@ async fn list(owner: &Owner) -> io::Result<Vec<(String, u64)>> {
 /// Receives a copy beside the own one, which stays as it is.
 ///
 /// # Errors
-/// When the disk lacks the space, or the stream is invalid, stalls or ends early.
+/// When the disk lacks the space, the stream is invalid, stalls or ends early, or a file is damaged.
 pub async fn receive(
     owner: Owner,
     input: &mut (impl AsyncRead + Unpin),
@@ -121,9 +126,11 @@ pub async fn receive(
     let dir = tempfile::Builder::new().prefix(INCOMING).tempdir_in(&owner.dir)?;
     let mut names = Vec::new();
     while let Some((name, mut left)) = timeout(STALL_TIMEOUT, read_header(input)).await?? {
+        let path = dir.path().join(&name);
+        fs::create_dir_all(path.parent().unwrap_or(dir.path())).await?;
         let mut options = File::options();
         options.write(true).create_new(true).mode(0o600);
-        let mut file = options.open(dir.path().join(names.len().to_string())).await?;
+        let mut file = options.open(path).await?;
         while left > 0 {
             space.check(left).map_err(io::Error::other)?;
             left -= copy_part(input, &mut file, left).await?;
@@ -131,7 +138,32 @@ pub async fn receive(
         }
         names.push(name);
     }
+    if let Some(why) = first_damage(dir.path()).await.map_err(io::Error::other)? {
+        return Err(io::Error::other(format!(
+            "that copy is damaged, so this node keeps its own: {why}. If that lasts, check the \
+             other node's disk, and move the file out of its copy"
+        )));
+    }
     Ok(Received { owner, dir, names })
+}
+
+/// Reads all files in a directory. A node has no private key, so it cannot check encrypted segments.
+async fn first_damage(dir: &Path) -> Result<Option<String>, Error> {
+    let store = Store::directory(dir)?;
+    let versions = keys::list(&store).await?;
+    let mut damaged = store.list().await?.damaged.into_iter().map(|(_, error)| error);
+    if let Some(error) = damaged.next().or(versions.damaged.into_iter().next()) {
+        return Ok(Some(error.to_string()));
+    }
+    for version in &versions.intact {
+        match keys::load(&store, version).await {
+            Err(Error::Damaged(why)) => return Ok(Some(why)),
+            loaded => drop(loaded?),
+        }
+    }
+    let mut catalog = Catalog::of(&store).await?;
+    let damage = catalog.drop_damaged(&store).await?.files.into_iter().next();
+    Ok(damage.or_else(|| catalog.backups.is_empty().then(|| "a snapshot is missing".to_owned())))
 }
 
 async fn read_header(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<(String, u64)>> {
@@ -141,7 +173,9 @@ async fn read_header(input: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<
     }
     input.read_exact(&mut name).await?;
     let name = String::from_utf8(name).ok().filter(|name| is_of_a_copy(name));
-    let name = name.ok_or_else(|| io::Error::other("a file is not part of a backup"))?;
+    let why = "the other node has sent a file that is not part of a backup; check that both nodes' \
+               agents run the same release";
+    let name = name.ok_or_else(|| io::Error::other(why))?;
     Ok(Some((name, input.read_u64().await?)))
 }
 
@@ -191,24 +225,23 @@ impl Received {
         let all = FormerRecording { name: backup, cluster_uid, expired_revision: i64::MAX };
         former_copy(&store, &all, Recording::default()).await.map_err(io::Error::other)?;
 
-        let files = self.names.iter().enumerate().rev();
         let (manifests, data): (Vec<_>, Vec<_>) =
-            files.partition(|(_, name)| name.ends_with(MANIFEST));
+            self.names.iter().rev().partition(|name| name.ends_with(MANIFEST));
         for files in [data, manifests] {
             let mut parents = BTreeSet::from([dir.clone()]);
-            for (index, name) in files {
+            for name in files {
                 let path = dir.join(name);
                 let parent = path.parent().unwrap_or(&dir);
                 if parents.insert(parent.to_owned()) {
                     fs::create_dir_all(parent).await?;
                 }
-                fs::rename(self.dir.path().join(index.to_string()), &path).await?;
+                fs::rename(self.dir.path().join(name), &path).await?;
             }
             for parent in parents {
                 File::open(parent).await?.sync_all().await?;
             }
         }
-        fs::remove_dir(self.dir.path()).await
+        fs::remove_dir_all(self.dir.path()).await
     }
 }
 
@@ -217,24 +250,25 @@ mod tests {
     use super::*;
     use crate::space::NoLimit;
 
-    async fn accepts(name: &str, size: u64) -> bool {
+    /// The error for a stream with one file of one byte, which claims to have this size.
+    async fn refusal(name: &str, size: u64) -> io::Error {
         let dir = tempfile::tempdir().unwrap();
         let owner =
             Owner { dir: dir.path().into(), backup: "b".into(), cluster_uid: String::new() };
         let length = u16::try_from(name.len()).unwrap().to_be_bytes();
         let stream =
             [&[0; 8], &length[..], name.as_bytes(), &size.to_be_bytes(), b"x\0\0"].concat();
-        let is_accepted = receive(owner, &mut &stream[..], &NoLimit).await.is_ok();
+        let error = receive(owner, &mut &stream[..], &NoLimit).await.err().unwrap();
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0, "{name}");
-        is_accepted
+        error
     }
 
     #[tokio::test]
     async fn a_stream_that_ends_early_or_names_another_file_is_refused_and_leaves_nothing() {
         let snapshot = "20260101T000000Z-run-1.db.zst";
-        assert!(accepts(snapshot, 1).await);
+        assert!(refusal(snapshot, 1).await.to_string().contains("a snapshot is missing"));
         for size in [3, 4] {
-            assert!(!accepts(snapshot, size).await);
+            assert_eq!(refusal(snapshot, size).await.kind(), ErrorKind::UnexpectedEof);
         }
         for name in [
             "other",
@@ -243,7 +277,16 @@ mod tests {
             &format!("/{snapshot}"),
             &format!("../{snapshot}"),
         ] {
-            assert!(!accepts(name, 1).await, "{name}");
+            assert!(refusal(name, 1).await.to_string().contains("the same release"), "{name}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_copy_without_a_snapshot_is_not_sent() {
+        let dir = tempfile::tempdir().unwrap();
+        let owner =
+            Owner { dir: dir.path().into(), backup: "b".into(), cluster_uid: String::new() };
+        let error = send(&owner, &mut Vec::new()).await.unwrap_err();
+        assert!(error.to_string().contains("status.recordings"), "{error}");
     }
 }
