@@ -5,16 +5,17 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use etcd_operator_command::links::KEY_LEAKED;
+use etcd_operator_node::ca_keys::CaKeys;
 use etcd_operator_node::contract::Paths;
 use etcd_operator_pki::{self as pki, Usage};
-use etcd_operator_tls::ca_ids;
+use etcd_operator_tls::{ca_ids, ca_with_id};
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::inspection::{Certificate, problem_summary};
 
 use crate::mode;
 
 /// The file names and usages of a member's certificates.
-const LEAVES: [(&str, Usage); 3] =
+pub const LEAVES: [(&str, Usage); 3] =
     [("peer", Usage::Peer), ("server", Usage::Server), ("client", Usage::Client)];
 /// The file name of the CA's certificate.
 pub const CA: &str = "ca";
@@ -118,6 +119,23 @@ pub fn ca_change(paths: &Paths, of_backup: &str) -> Option<CaChange> {
     })
 }
 
+/// The CAs that this node trusts, if they may take the place of the backup's in the Secret. The node
+/// must have the signer's key, because that Secret gets none. A node that has missed a replacement of
+/// the CA must not bring the old one back.
+pub fn present_cas(paths: &Paths, keys: &CaKeys, of_backup: &str) -> Option<String> {
+    let bundle = std::fs::read_to_string(file_of(paths, CA)).ok()?;
+    let on_node = ca_ids(bundle.as_bytes());
+    let key = keys.read(on_node.first()?).ok()??;
+    let signer = pki::Ca::from_pem("this node", &bundle, key).ok()?;
+    let signer_start = pki::validity(signer.pem())?.start;
+    let is_older = |id: &String| {
+        let certificate = ca_with_id(of_backup.as_bytes(), id);
+        pki::validity(&certificate).is_some_and(|valid| valid.start < signer_start)
+    };
+    let mut dropped = ca_ids(of_backup.as_bytes()).into_iter().filter(|id| !on_node.contains(id));
+    dropped.all(|id| is_older(&id)).then_some(bundle)
+}
+
 #[cfg(test)]
 mod tests {
     use etcd_operator_node::contract::Layout;
@@ -143,5 +161,25 @@ mod tests {
         assert!(matches!(ca_change(&paths, ""), Some(CaChange::Possible(_))));
         paths.layout = Layout::Kubeadm;
         assert_eq!(ca_change(&paths, ""), None, "kubeadm's CA is in no Secret");
+    }
+
+    #[test]
+    fn the_nodes_cas_replace_only_older_ones_and_only_where_the_key_is() {
+        let generate = |seconds| Ca::generate("etcd-ca", Timestamp::from_seconds(seconds)).unwrap();
+        let [(old, _), (present, key), (later, _)] = [1 << 20, 2 << 20, 3 << 20].map(generate);
+        let dir = tempfile::tempdir().unwrap();
+        let paths = Paths::new(dir.path(), dir.path(), "kube-system", "kube-etcd");
+        std::fs::create_dir_all(paths.pki()).unwrap();
+        std::fs::write(file_of(&paths, CA), &present).unwrap();
+        let keys = CaKeys::new(dir.path().join("keys/ca"));
+        assert_eq!(present_cas(&paths, &keys, &old), None, "a worker has no key");
+
+        keys.store(&ca_ids(present.as_bytes())[0], key.as_bytes()).unwrap();
+        for of_backup in [old.clone(), format!("{old}{present}")] {
+            assert_eq!(present_cas(&paths, &keys, &of_backup).as_ref(), Some(&present));
+        }
+        for of_backup in [later.clone(), format!("{present}{later}")] {
+            assert_eq!(present_cas(&paths, &keys, &of_backup), None, "this node is behind");
+        }
     }
 }

@@ -17,8 +17,6 @@ use etcd_operator_node::recover::BackupVersionError;
 use etcd_operator_pki::PkiError;
 use etcd_operator_plan::sources::Loss;
 
-use crate::secret::SecretError;
-
 /// Why a node cannot be inspected or recovered, or why a recovery did not complete.
 #[derive(Debug, thiserror::Error)]
 #[allow(missing_docs, reason = "the messages document the variants")]
@@ -216,8 +214,6 @@ pub enum RecoverError {
          create a new one with the same key and subject, and pass it with --ca-cert"
     )]
     InvalidCa(String),
-    #[error("this node has a relay and no etcd data; pass the CA's key with --ca-key")]
-    RelayOnly,
     #[error("this node's certificates are kubeadm's; run `kubeadm certs renew all`")]
     KubeadmCertificates,
     #[error(
@@ -225,12 +221,18 @@ pub enum RecoverError {
          pod directory, and recover on a node that is adopted, or run `etcd-operator doctor` here"
     )]
     NotAdopted,
-    #[error("{db}: {source}. Pass the CA's key with --ca-key; the cluster's installer has it")]
-    CaSecret { db: PathBuf, source: SecretError },
     #[error(
-        "Secret {0} has no tls.key. Pass the CA's key with --ca-key; the cluster's installer has it"
+        "this node lacks the key of etcd's CA: it is not in {dir}, and {why}. Run this on the \
+         control-plane nodes; the controller renews a worker's certificates once the API is back. If \
+         etcd has no quorum without this worker, copy its certificates to a control-plane node, and \
+         renew them there with --copies. If no node has the key, pass it with --ca-key"
     )]
-    NoCaKey(String),
+    NoCaKey { dir: PathBuf, why: String },
+    #[error(
+        "{0} is no certificate of the CA that has signed client.crt, or this node does not trust \
+         that CA; copy peer.crt, server.crt and client.crt again, from one node of this cluster"
+    )]
+    ForeignCopy(PathBuf),
     #[error("{path}: {source}")]
     UnusableKey { path: PathBuf, source: rcgen::Error },
     #[error("{path}: {source}; run this again")]

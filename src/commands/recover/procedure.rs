@@ -9,7 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use etcd_operator_backup::Address;
-use etcd_operator_backup::datastore::{buckets_of, cas_of, has_cluster, what_goes_back};
+use etcd_operator_backup::datastore::{
+    buckets_of, cas_of, copy_edited, has_cluster, replace_cas, what_goes_back,
+};
 use etcd_operator_command::console::Console;
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::interrupt::remove_when_interrupted;
@@ -17,6 +19,7 @@ use etcd_operator_command::location::BucketCaFlag;
 use etcd_operator_command::output::quote;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::wal;
+use etcd_operator_node::ca_keys::{self, CaKeys};
 use etcd_operator_node::contract::{Paths, Recovery, RecoveryStep, Source};
 use etcd_operator_node::control_plane::children;
 use etcd_operator_node::recover::check_backup_version;
@@ -26,7 +29,7 @@ use etcd_operator_plan::survivor::{self, is_only_member, next_lineage, why_not_s
 use etcd_operator_salvage::{Input, UNCHECKED};
 use etcd_operator_types::inspection::{Data, Report};
 
-use crate::certificates::{CaChange, ca_change};
+use crate::certificates::{CaChange, ca_change, present_cas};
 use crate::error::RecoverError;
 use crate::follow::{follow, print_next_steps};
 use crate::preconditions::{
@@ -39,6 +42,9 @@ use crate::sources::{Evaluated, Evaluation, Sources, WORK_PREFIX, last_write};
 use crate::target::{Target, keeper_state};
 use crate::{former_data, mode};
 
+const KEPT_CAS: &str = "etcd's CA was replaced after this backup. The CA's Secret keeps the present \
+    certificates, without a key. All other Secrets go back.";
+
 /// The flags of all commands that rebuild the cluster.
 #[derive(Args, Clone, Copy)]
 pub(crate) struct RebuildFlags {
@@ -46,8 +52,8 @@ pub(crate) struct RebuildFlags {
     /// that the other node is lost, with everything written there.
     #[arg(long)]
     recovered_node_is_lost: bool,
-    /// Continue although the backup has other CAs for etcd than this node. You must then store the
-    /// present CA again.
+    /// Continue although the backup has other CAs for etcd than this node, and the command cannot
+    /// keep the node's. You must then store the present CA again.
     #[arg(long)]
     accept_other_ca: bool,
     /// Make every check, print what would be done, and exit.
@@ -351,6 +357,9 @@ impl<'a> Rebuild<'a> {
         let mut lines = what_goes_back(snapshot, namespace, cluster).map_err(unsound)?;
         let of_backup = cas_of(snapshot, namespace, cluster).map_err(unsound)?;
         match ca_change(self.paths, &of_backup) {
+            Some(CaChange::Certain(_)) if self.keep_cas(best, snapshot, &of_backup)? => {
+                lines.push(KEPT_CAS.to_owned());
+            }
             Some(CaChange::Certain(what)) if !self.flags.accept_other_ca => {
                 return Err(RecoverError::OtherCa(what));
             }
@@ -358,6 +367,24 @@ impl<'a> Rebuild<'a> {
             None => {}
         }
         Ok(lines)
+    }
+
+    /// Puts this node's CAs into the Secret in the unpacked snapshot. Returns whether that is possible.
+    fn keep_cas(
+        &self,
+        best: &Evaluated,
+        snapshot: &Path,
+        of_backup: &str,
+    ) -> Result<bool, RecoverError> {
+        let keys = CaKeys::new(ca_keys::DIR);
+        let Some(bundle) = present_cas(self.paths, &keys, of_backup) else { return Ok(false) };
+        let edits = replace_cas(snapshot, &self.report.namespace, &self.report.cluster, &bundle)
+            .map_err(|source| RecoverError::Unsound { name: best.name.clone(), source })?;
+        let Some(edits) = edits else { return Ok(false) };
+        let edited = self.sources.new_file("with-present-cas.db");
+        let copied = copy_edited(snapshot, &edits, &edited).map_err(std::io::Error::other);
+        copied.and_then(|()| fs::rename(&edited, snapshot)).map_err(RecoverError::file(&edited))?;
+        Ok(true)
     }
 
     /// Names the buckets that the cluster was backed up to, unless the administrator has offered one.

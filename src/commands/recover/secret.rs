@@ -1,5 +1,5 @@
-//! Reads a Secret from etcd's database file. The CA's key is stored in the very cluster that is
-//! down.
+//! Reads a Secret from etcd's database file. An installer may have stored the CA's key in the very
+//! cluster that is down.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -65,16 +65,22 @@ fn restart_with_expired_certificates(fixture: &Fixture, all: &[Node]) -> Vec<[St
     old
 }
 
-fn renew_on_each_node(fixture: &Fixture, runbook: &Runbook, all: &[Node]) {
-    // One node gets the CA key from the installer's files. The others find it in their etcd data.
-    let key = fixture.bed.layout.disk(&all[0], "var/lib/ca.key");
-    std::fs::copy(fixture.bed.layout.path("pki/etcd-ca.key"), &key).unwrap();
-    recover(&all[0], &["renew-certs", "--ca-key", "/var/lib/ca.key"]).unwrap();
-    for node in &all[1..] {
+/// The bed's installer puts the CA's key into the Secret. After `boot`, only the nodes have it.
+fn leave_the_key_to_the_nodes(fixture: &Fixture, all: &[Node]) {
+    let has_key = |node: &Node| {
+        let member = get(fixture, "etcdmember", &format!("kube-etcd-{}", node.name));
+        member["status"]["caKeys"]["held"][0].is_string()
+    };
+    fixture.until("each node has the CA's key", LIMIT, || all.iter().all(has_key));
+    let patch = json!({"data": {"tls.key": ""}}).to_string();
+    kubectl(fixture, &["patch", "secret", "etcd-ca", "-n", NAMESPACE, "-p", &patch]);
+}
+
+fn renew_on_each_node(runbook: &Runbook, all: &[Node]) {
+    for node in all {
         runbook.run(node, "$recover renew-certs --dry-run", &[]).unwrap();
         runbook.run(node, "$recover renew-certs", &[]).unwrap();
     }
-    std::fs::remove_file(key).unwrap();
 }
 
 #[test]
@@ -82,6 +88,7 @@ fn renew_on_each_node(fixture: &Fixture, runbook: &Runbook, all: &[Node]) {
 fn expired_certificates_are_renewed_on_the_nodes() {
     let fixture = Fixture::pivoted(3);
     let all = fixture.bed.options().all();
+    leave_the_key_to_the_nodes(&fixture, &all);
     let verdict = fixture.under_witness(
         None,
         // The API is down until the certificates are renewed.
@@ -101,7 +108,7 @@ fn expired_certificates_are_renewed_on_the_nodes() {
             assert!(why.contains("renew-certs"), "{why}");
             let etcds: Vec<Value> =
                 all.iter().map(|node| keeper_state(node, &fixture)["etcdPid"].clone()).collect();
-            renew_on_each_node(&fixture, &runbook, &all);
+            renew_on_each_node(&runbook, &all);
             println!(
                 "== /readyz {:.1} s after the last command",
                 fixture.bed.wait_api().unwrap().as_secs_f32()

@@ -5,17 +5,19 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use etcd_operator_backup::datastore::{Keys, OperatorObjects, cas_of, what_goes_back};
+use etcd_operator_backup::datastore::{Keys, OperatorObjects, cas_of, replace_cas, what_goes_back};
 use etcd_operator_backup::{NoLimit, take_plain};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_etcd::db::Db;
 use serde_json::{Value, json};
 
-use super::harness::{Cluster, IMAGE};
+use super::harness::{Cluster, IMAGE, pair};
 use crate::doctor::harness::Cluster as Etcds;
 use crate::history::harness::{State, runtime};
+use crate::wait::PATIENCE;
 
 const NAMESPACE: &str = "kube-system";
+const CA_SECRET: &str = "/registry/secrets/kube-system/own-etcd-ca";
 
 #[test]
 #[ignore = "needs etcd and Kubernetes; long"]
@@ -41,6 +43,7 @@ fn the_operator_stays_as_it_is_and_everything_else_goes_back() {
         assert!(found.get(key) == expected.get(key), "{key} differs");
     }
     assert!(found.contains_key("/registry/secrets/kube-system/lost"));
+    assert!(has_key(&served_from(&backup)[CA_SECRET]) && !has_key(&found[CA_SECRET]));
 
     // An agent that restarts does the same to its own result.
     let repeated = cluster.shell.path("repeated.db");
@@ -70,6 +73,37 @@ fn without_the_present_the_user_learns_what_goes_back() {
     assert!(what_goes_back(&backup, NAMESPACE, "kube").unwrap().is_empty());
 }
 
+#[test]
+#[ignore = "needs etcd and Kubernetes; long"]
+fn a_recovery_gives_the_backups_secret_other_cas_and_no_key() {
+    let cluster = installed_at_size_one();
+    let read = || cluster.get(NAMESPACE, "secret/own-etcd-ca");
+    let store = |value: Vec<u8>| {
+        call_etcd(&cluster, async |etcd| etcd.put(CA_SECRET, value, PATIENCE).await.unwrap());
+    };
+    let edit =
+        |name: &str| replace_cas(&snapshot(&cluster, name), NAMESPACE, "kube-etcd", name).unwrap();
+    let before = read();
+    assert!(has_key(pair(&before).1.as_bytes()));
+
+    for format in ["protobuf", "json"] {
+        let value = edit(format).unwrap().puts.remove(CA_SECRET).unwrap();
+        assert!(!has_key(&value));
+        store(value);
+        let after = read();
+        assert_eq!(pair(&after), (format.to_owned(), String::new()));
+        assert_eq!(after["metadata"]["uid"], before["metadata"]["uid"]);
+        assert_eq!(after["type"], before["type"]);
+        store(before.to_string().into());
+    }
+    store(b"k8s:enc:aescbc:v1:one:data".into());
+    assert!(edit("encrypted").is_none());
+}
+
+fn has_key(stored: &[u8]) -> bool {
+    String::from_utf8_lossy(stored).contains("PRIVATE KEY")
+}
+
 fn installed_at_size_one() -> Cluster {
     let cluster = Cluster::up();
     cluster.first_install("--standalone --ca-secret own-etcd-ca").ok();
@@ -88,6 +122,7 @@ fn change_everything(cluster: &Cluster) {
         cluster,
         &format!("label {} node/worker changed=yes", Vec::from_iter(installed).join(" ")),
     );
+    kubectl(cluster, r#"patch secret own-etcd-ca -p '{"data": {"tls.key": ""}}'"#);
     kubectl(cluster, "scale etcd/kube-etcd --replicas=3");
     kubectl(cluster, "delete etcdbackup/earlier secret/lost");
     for secret in ["kept-pull", "kept-s3", "lost-and-unrelated"] {

@@ -7,10 +7,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_backup::datastore::has_cluster;
+use etcd_operator_node::ca_keys::CaKeys;
 use etcd_operator_node::recover::check_backup_version;
 use etcd_operator_node::{ARCHIVE_LIMIT, clock};
 use etcd_operator_pki::{is_due, names};
 use etcd_operator_test_etcd::{Member, ports};
+use etcd_operator_tls::{ca_ids, issuer_ids};
 use etcd_operator_types::KeeperPhase;
 
 use super::harness::{recover, until_stored};
@@ -18,6 +20,21 @@ use crate::keeper::common::{Bed, Node, etcd_bin, pki, wait_for};
 
 fn renew(node: &Node, ca_key: &Path, more: &[&str]) -> Result<String, String> {
     recover(node, &[&["renew-certs", "--ca-key", ca_key.to_str().unwrap()], more].concat())
+}
+
+/// Renews with the keys that the node has, as a control-plane node does.
+fn renew_with_own_key(node: &Node, more: &[&str]) -> Result<String, String> {
+    let dir = format!("--ca-key-dir={}", key_dir(node).display());
+    recover(node, &[&["renew-certs", &dir], more].concat())
+}
+
+fn key_dir(node: &Node) -> PathBuf {
+    node.paths.dir.join("root-only/ca")
+}
+
+fn give_key(node: &Node, ca: &pki::Ca) {
+    let id = &ca_ids(ca.certificate.as_bytes())[0];
+    CaKeys::new(key_dir(node)).store(id, ca.key.as_bytes()).unwrap();
 }
 
 /// Writes a file that the administrator supplies.
@@ -105,24 +122,84 @@ fn members_with_expired_certificates_recover_with_their_data() {
 
 #[test]
 #[ignore = "needs etcd; long"]
+fn a_quorum_that_needs_a_worker_returns_although_the_secret_has_no_key() {
+    let bed = Bed::new();
+    let mut nodes = bed.three_voters(&etcd_bin("etcd"));
+    bed.etcdctl(&nodes[0].client(), &["put", "/registry/secrets/kube-system/etcd-ca", &secret("")]);
+    nodes.iter().for_each(|node| until_stored(&bed, node));
+    nodes.iter_mut().for_each(Node::power_off);
+    let [control_plane, worker, _lost] = &mut nodes[..] else { panic!() };
+    for node in [&mut *control_plane, &mut *worker] {
+        bed.ca.expire(&node.paths.pki());
+        node.start_keeper();
+    }
+    give_key(control_plane, &bed.ca);
+    renew_with_own_key(control_plane, &[]).unwrap();
+    let error = renew_with_own_key(worker, &[]).unwrap_err();
+    assert!(error.contains("Secret etcd-ca has no key") && error.contains("--copies"), "{error}");
+
+    let copies = bed.tmp.path().join("copies");
+    let copy = |from: &Path, to: &Path| {
+        for file in ["peer.crt", "server.crt", "client.crt"] {
+            fs::copy(from.join(file), to.join(file)).unwrap();
+        }
+    };
+    fs::create_dir(&copies).unwrap();
+    let flag = format!("--copies={}", copies.display());
+    // Anybody can make a certificate with a CA's name as its issuer.
+    pki::Ca::new().write(&copies, &[]);
+    let error = renew_with_own_key(control_plane, &[&flag]).unwrap_err();
+    assert!(error.contains("peer.crt is no certificate of the CA"), "{error}");
+
+    copy(&worker.paths.pki(), &copies);
+    renew_with_own_key(control_plane, &[&flag, "--dry-run"]).unwrap();
+    assert_eq!(fs::read_to_string(copies.join("peer.crt")).unwrap(), certificate(worker, "peer"));
+    renew_with_own_key(control_plane, &[&flag]).unwrap();
+    copy(&copies, &worker.paths.pki());
+    worker.wait_ready();
+    bed.etcdctl(&worker.client(), &["put", "key", "later"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn during_a_replacement_of_the_ca_the_present_issuer_signs() {
+    let bed = Bed::new();
+    let node = bed.node("cp1");
+    node.write_order();
+    bed.ca.expire(&node.paths.pki());
+    let next = pki::Ca::new();
+    let bundle = format!("{}{}", next.certificate, bed.ca.certificate);
+    fs::write(node.paths.pki().join("ca.crt"), &bundle).unwrap();
+    give_key(&node, &next);
+    give_key(&node, &bed.ca);
+
+    renew_with_own_key(&node, &[]).unwrap();
+    let renewed = certificate(&node, "peer");
+    assert!(!is_due(&renewed, clock::now()));
+    let issuers = issuer_ids(renewed.as_bytes(), bundle.as_bytes());
+    assert_eq!(issuers, ca_ids(bed.ca.certificate.as_bytes()));
+}
+
+#[test]
+#[ignore = "needs etcd; long"]
 fn an_expired_ca_is_renewed_with_the_same_key() {
     let bed = Bed::new();
-    let ca_key = write_file(&bed, "ca.key", &bed.ca.key);
     let mut node = bed.bootstrapped("cp1");
+    give_key(&node, &bed.ca);
     bed.etcdctl(&node.client(), &["put", "key", "acknowledged"]);
     node.stop_keeper();
     fs::write(node.paths.pki().join("ca.crt"), bed.ca.reissue(2010, 2020)).unwrap();
     node.start_keeper();
     node.wait_ready();
     bed.try_etcdctl(&node.client(), &["get", "key"]).unwrap_err();
-    let error = renew(&node, &ca_key, &[]).unwrap_err();
+    let error = renew_with_own_key(&node, &[]).unwrap_err();
     assert!(
         error.contains("the CA's own certificate expired at 2020-01-01")
             && error.contains("--ca-cert"),
         "{error}"
     );
     let new = write_file(&bed, "new.crt", &bed.ca.reissue(2015, 2999));
-    let output = renew(&node, &ca_key, &["--ca-cert", new.to_str().unwrap()]).unwrap();
+    let output = renew_with_own_key(&node, &["--ca-cert", new.to_str().unwrap()]).unwrap();
     assert!(output.contains("Restart it on this node"), "{output}");
     // The command asks for a restart.
     node.stop_keeper();

@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use etcd_operator_client::clock;
 use etcd_operator_command::output::say;
+use etcd_operator_node::ca_keys::{self, CaKeys};
 use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_node::files::write_text;
 use etcd_operator_node::{order, peers, relay};
 use etcd_operator_pki::{self as pki, Ca, Names, Usage};
+use etcd_operator_tls::{ca_ids, issuer_ids};
 use etcd_operator_types::Timestamp;
 use etcd_operator_types::url::strict_address;
 use rcgen::{CertificateParams, KeyPair};
 
-use crate::certificates::{CA, check, expiry, file_of, leaves};
+use crate::certificates::{CA, LEAVES, check, expiry, file_of, leaves};
 use crate::collect::DB_FILE;
 use crate::error::RecoverError;
 use crate::mode;
@@ -35,16 +37,22 @@ const NEXT_STEPS: &str = "Next: run this on every other control-plane node, then
 pub(super) struct RenewCerts {
     #[command(flatten)]
     target: Target,
-    /// The CA's private key, in PEM format. Default: read from the CA Secret in this node's etcd
-    /// data.
+    /// The CA's private key, in PEM format. Default: the one that each control-plane node has, or
+    /// else the one in the CA Secret in this node's etcd data.
     #[arg(long, value_name = "FILE")]
     ca_key: Option<PathBuf>,
+    #[arg(long, default_value = ca_keys::DIR, hide = true)]
+    ca_key_dir: PathBuf,
+    /// Renew a worker's certificates instead of this node's. DIR has copies of its peer.crt,
+    /// server.crt and client.crt, which are replaced. No private key is needed from the worker.
+    #[arg(long, value_name = "DIR", conflicts_with = "addresses")]
+    copies: Option<PathBuf>,
     /// The CA's certificate. Default: the one the member trusts. If that has expired too, pass a
     /// new one with the same key to replace it.
     #[arg(long, value_name = "FILE")]
     #[arg(alias = "cacert")]
     ca_cert: Option<PathBuf>,
-    /// Name of the CA Secret (`spec.TLS.ca.secretName`), used when --ca-key is not given.
+    /// Name of the CA Secret (`spec.TLS.ca.secretName`), used when the node has no key of the CA.
     #[arg(long, value_name = "NAME", default_value = "etcd-ca")]
     ca_secret: String,
     /// Additional IP addresses for the certificates, if the node has new ones (comma-separated or
@@ -88,6 +96,9 @@ impl RenewCerts {
         let now = clock::now();
         say!("{node}: the time on this node is {now}; make sure that is correct");
         let (ca, new_root) = self.authority(&paths, order.as_ref(), now)?;
+        if let Some(dir) = &self.copies {
+            return self.renew_copies(dir, &ca, now);
+        }
         // Everything is signed before anything is written, so that a failure changes nothing.
         let leaves = leaves(&paths).into_iter().map(|(name, usage)| read_leaf(&paths, name, usage));
         let leaves = leaves.collect::<Result<Vec<_>, _>>()?;
@@ -116,11 +127,24 @@ impl RenewCerts {
         if self.dry_run || files.is_empty() {
             return Ok(());
         }
-        for (path, pem) in files {
-            write_text(&path, pem.as_bytes())
-                .map_err(|source| RecoverError::WriteCertificate { path, source })?;
-        }
+        write_all(files)?;
         say!("{}\n{NEXT_STEPS}", if replaces_ca { RESTART } else { NO_RESTART });
+        Ok(())
+    }
+
+    fn renew_copies(&self, dir: &Path, ca: &Ca, now: Timestamp) -> Result<(), RecoverError> {
+        let mut files = Vec::new();
+        for (name, usage) in LEAVES {
+            let file = dir.join(format!("{name}.crt"));
+            let renewed = ca.renew(&read_text(&file)?, usage, now);
+            let renewed = renewed.ok_or_else(|| RecoverError::ForeignCopy(file.clone()))?;
+            say!("  {}: {}", file.display(), self.describe(&renewed));
+            files.push((file, renewed));
+        }
+        if !self.dry_run {
+            write_all(files)?;
+            say!("Next: copy these files back to the worker. {NO_RESTART}");
+        }
         Ok(())
     }
 
@@ -159,13 +183,40 @@ impl RenewCerts {
         format!("{verb}{names}, until {}", expiry(signed))
     }
 
-    /// Reads the CA's key from this node's etcd data. The caller checks it against the certificate
-    /// that the member trusts.
-    fn stored_key(&self, paths: &Paths, order: Option<&Order>) -> Result<String, RecoverError> {
-        let db = paths.member(&order.ok_or(RecoverError::RelayOnly)?.member_name).join(DB_FILE);
+    /// Finds the CA's key on this node, and says where. The caller checks it against `trusted`.
+    fn find_key(
+        &self,
+        paths: &Paths,
+        order: Option<&Order>,
+        trusted: &str,
+    ) -> Result<(String, Vec<u8>), RecoverError> {
+        // While the CA is being replaced, the other nodes may only trust the present issuer.
+        let leaf = self.copies.clone().unwrap_or_else(|| paths.pki()).join("client.crt");
+        let issuers = issuer_ids(&std::fs::read(leaf).unwrap_or_default(), trusted.as_bytes());
+        let on_node = CaKeys::new(&self.ca_key_dir);
+        for id in issuers.into_iter().take(1).chain(ca_ids(trusted.as_bytes())) {
+            let file = on_node.path(&id);
+            match std::fs::read(&file) {
+                Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
+                key => {
+                    let key = key.map_err(RecoverError::file(&file))?;
+                    return Ok((file.display().to_string(), key));
+                }
+            }
+        }
+        let key = self.key_in_secret(paths, order);
+        let key = key.map_err(|why| RecoverError::NoCaKey { dir: self.ca_key_dir.clone(), why })?;
+        Ok((format!("Secret {}", self.ca_secret), key.into()))
+    }
+
+    /// The error says why this node's etcd data does not have the key.
+    fn key_in_secret(&self, paths: &Paths, order: Option<&Order>) -> Result<String, String> {
+        let order = order.ok_or("this node has a relay and no etcd data")?;
+        let db = paths.member(&order.member_name).join(DB_FILE);
         let mut data = secret::read(&db, &self.target.namespace, &self.ca_secret)
-            .map_err(|source| RecoverError::CaSecret { db, source })?;
-        data.remove("tls.key").ok_or_else(|| RecoverError::NoCaKey(self.ca_secret.clone()))
+            .map_err(|error| format!("{} does not show it: {error}", db.display()))?;
+        let key = data.remove("tls.key").filter(|key| !key.is_empty());
+        key.ok_or_else(|| format!("Secret {} has no key", self.ca_secret))
     }
 
     /// Returns the CA that the member trusts, and its new certificate if the old one has expired.
@@ -192,8 +243,8 @@ impl RenewCerts {
             return Err(RecoverError::InvalidCa(problem));
         }
         let (key_source, key) = match &self.ca_key {
-            Some(file) => (file.display().to_string(), read_text(file)?),
-            None => (format!("Secret {}", self.ca_secret), self.stored_key(paths, order)?),
+            Some(file) => (file.display().to_string(), read_text(file)?.into()),
+            None => self.find_key(paths, order, &trusted)?,
         };
         let ca = Ca::from_pem(&format!("{} and {key_source}", given_file.display()), root, &key)?;
         Ok((ca, is_expired.then_some(given)))
@@ -214,6 +265,13 @@ fn member(paths: &Paths) -> Result<(Option<Order>, Vec<String>), RecoverError> {
 
 fn read_text(file: &Path) -> Result<String, RecoverError> {
     std::fs::read_to_string(file).map_err(RecoverError::file(file))
+}
+
+fn write_all(files: Vec<(PathBuf, String)>) -> Result<(), RecoverError> {
+    files.into_iter().try_for_each(|(path, pem)| {
+        write_text(&path, pem.as_bytes())
+            .map_err(|source| RecoverError::WriteCertificate { path, source })
+    })
 }
 
 fn read_leaf(paths: &Paths, name: &'static str, usage: Usage) -> Result<Leaf, RecoverError> {
