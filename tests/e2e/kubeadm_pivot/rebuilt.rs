@@ -1,23 +1,29 @@
 //! The README's cluster gets its off-site backup with one command, and loses all machines. The steps
-//! that the commands print bring the cluster back.
+//! that the commands print bring the cluster back. They also do that for one node, from a backup of the
+//! last release, and from keys that lack etcd's CA.
 
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
 use etcd_operator_backup::Identities;
-use etcd_operator_bed::layout::Node;
+use etcd_operator_bed::layout::{Node, OPERATOR_IMAGE, write};
 use etcd_operator_bed::stores::{ID, SECRET};
 use serde_json::Value;
 
 use super::page::{Admin, DEFAULT_ETCD, LIMIT, join_command, line_with};
-use crate::rebuild::bucket::Bucket;
+use crate::rebuild::bucket::{Bucket, files_below, until_keys_are_saved};
 use crate::rebuild::command::SHARED;
-use crate::support::objects::{kubectl, status, wait_ready};
+use crate::support::backups::{self, RECIPIENT, can_restore, catalog_of, create_marker};
+use crate::support::objects::{get, kubectl, status, wait_ready};
+use crate::support::on_node::OPERATOR;
+use crate::support::space;
 
 /// The values of a Secret in the first snapshot, and of one that only the recorded changes have.
 const VALUES: [&str; 2] = ["in-the-first-snapshot", "in-the-recorded-changes"];
 const KEY_FILE: &str = "etcd-backup.key";
+/// The last release's image, under a version that is older than this one.
+const OLD_IMAGE: &str = "localhost/etcd-operator:v0.0.0";
 
 #[test]
 #[ignore = "needs a test bed, an object store and zstd; core soak"]
@@ -44,21 +50,124 @@ fn one_command_sets_up_the_backup_that_survives_the_loss_of_all_machines() {
     let on_nodes = status(&admin.fixture, "etcdbackup", "default")["newest"][0]["path"].take();
     assert!(on_nodes.as_str().unwrap().ends_with(".db.zst"), "the nodes' copies stay plain");
 
-    let new = admin.fixture.bed.replace_control_plane().unwrap();
-    for machine in &new {
-        admin.fixture.bed.start_blank(machine).unwrap();
-    }
-    admin.fixture.bed.load_etcd(DEFAULT_ETCD.0, &format!("v{}", DEFAULT_ETCD.1)).unwrap();
+    let ca = ca_secret(&admin);
+    let new = replace_machines(&mut admin);
     let steps = rebuild(&admin, &new[0], &printed);
     follow_steps_of_rebuild(&admin, &steps, &lost, &new);
 
     assert_eq!(admin.fixture.cluster()["status"]["lineage"], 2);
+    assert_eq!(ca_secret(&admin), (ca.0, String::new()), "the CA stays, and its key on the nodes");
     for value in VALUES {
         let decoded = "--output=go-template={{base64decode .data.value}}";
         assert_eq!(kubectl(&admin.fixture, &["get", "secret", value, decoded]), value);
     }
     admin.run_with_kubectl(&new[0], "kubectl etcd offsite --timeout 10m");
     bucket.until_records(&admin.fixture);
+}
+
+#[test]
+#[ignore = "needs a test bed and the last release; core soak"]
+fn a_backup_of_the_last_release_becomes_a_cluster_of_this_one() {
+    let mut admin = Admin::with_blank_nodes("", 1, DEFAULT_ETCD);
+    let lost = admin.fixture.bed.options().all();
+    load_release(&admin, &lost[0]);
+    create_node_with_backup(&admin, &lost[0], &format!("--image {OLD_IMAGE}"));
+    let ca = ca_secret(&admin);
+
+    let new = replace_machines(&mut admin);
+    // As with a registry, the backup's pods can start before `pivot` upgrades them.
+    load_release(&admin, &new[0]);
+    admin.fixture.bed.load_operator().unwrap();
+    let steps = rebuild_from_copy(&admin, &new[0], "");
+    assert!(!steps.contains(OLD_IMAGE), "{steps}");
+    follow_steps_of_rebuild(&admin, &steps, &lost, &new);
+
+    admin.fixture.assert_has_marker("before-the-loss");
+    assert_eq!(ca_secret(&admin), ca);
+    admin.fixture.until("the node has the CA's key", LIMIT, || {
+        let member = status(&admin.fixture, "etcdmember", &format!("kube-etcd-{}", new[0].name));
+        member["caKeys"]["held"][0].is_string()
+    });
+}
+
+#[test]
+#[ignore = "needs a test bed; soak"]
+fn without_the_key_of_etcds_ca_the_rebuilt_cluster_has_a_new_one() {
+    let mut admin = Admin::with_blank_nodes("", 1, DEFAULT_ETCD);
+    let lost = admin.fixture.bed.options().all();
+    create_node_with_backup(&admin, &lost[0], "");
+    let (old_ca, _) = ca_secret(&admin);
+    let copy_keys = format!(
+        "mkdir -p {SHARED}/keys && cp -r --parents /etc/kubernetes/{{pki,manifests}} {SHARED}/keys
+        rm -r {SHARED}/keys/etc/kubernetes/pki/{{etcd,etcd-operator}}"
+    );
+    admin.run(&lost[0], &copy_keys);
+
+    let new = replace_machines(&mut admin);
+    let steps = rebuild_from_copy(&admin, &new[0], &format!("--keys-from {SHARED}/keys"));
+    assert!(steps.contains("etcd gets a new CA"), "{steps}");
+    follow_steps_of_rebuild(&admin, &steps, &lost, &new);
+
+    admin.fixture.assert_has_marker("before-the-loss");
+    let (ca, key) = ca_secret(&admin);
+    assert!(ca != old_ca && key.is_empty());
+    admin.fixture.wait_for("CaCurrent", LIMIT);
+}
+
+/// Makes `etcd-operator` on the nodes the last release, and gives this node its image.
+fn load_release(admin: &Admin, node: &Node) {
+    admin.fixture.bed.load_release().unwrap();
+    admin.run(node, &format!("ctr -n k8s.io images tag {OPERATOR_IMAGE} {OLD_IMAGE}"));
+}
+
+/// Pivots with saved keys, and with this flag in place of the page's image. Copies the node's default
+/// backup and its identity to the shared folder.
+fn create_node_with_backup(admin: &Admin, node: &Node, image_flag: &str) {
+    let fixture = &admin.fixture;
+    let [boot, init, mut pivot] = admin.first_commands();
+    admin.run(node, &boot);
+    admin.run(node, &init);
+    fixture.bed.take_credentials_of_boot(node).unwrap();
+    if !image_flag.is_empty() {
+        pivot = format!("etcd-operator pivot {image_flag}");
+    }
+    admin.run(node, &format!("{pivot} --backup-keys --recipient {RECIPIENT}"));
+    until_keys_are_saved(fixture, "default");
+    create_marker(fixture, "before-the-loss");
+
+    let revision = space::revision(fixture);
+    let on_node = fixture.bed.layout.disk(node, OPERATOR).join("backups/default");
+    let copy = fixture.bed.layout.shared().join("backup");
+    fixture.until("the copy of the backup has the marker", LIMIT, || {
+        let _ = fs::remove_dir_all(&copy);
+        for (name, content) in files_below(&on_node) {
+            write(&copy.join(name), content, 0o600).unwrap();
+        }
+        catalog_of(&copy).is_some_and(|catalog| can_restore(&catalog, revision))
+    });
+    fs::copy(backups::KEY_FILE, fixture.bed.layout.shared().join(KEY_FILE)).unwrap();
+}
+
+fn rebuild_from_copy(admin: &Admin, machine: &Node, flags: &str) -> String {
+    let source = format!("{SHARED}/backup --identity {SHARED}/{KEY_FILE}");
+    admin.run(machine, &format!("etcd-operator rebuild {source} --yes {flags}"))
+}
+
+/// Destroys all machines, and returns blank ones that are on.
+fn replace_machines(admin: &mut Admin) -> Vec<Node> {
+    let new = admin.fixture.bed.replace_control_plane().unwrap();
+    for machine in &new {
+        admin.fixture.bed.start_blank(machine).unwrap();
+    }
+    admin.fixture.bed.load_etcd(DEFAULT_ETCD.0, &format!("v{}", DEFAULT_ETCD.1)).unwrap();
+    new
+}
+
+/// The certificates and the key in the CA's Secret, in base64.
+fn ca_secret(admin: &Admin) -> (String, String) {
+    let data = get(&admin.fixture, "secret", "etcd-ca")["data"].take();
+    let entry = |name: &str| data[name].as_str().unwrap_or_default().to_owned();
+    (entry("tls.crt"), entry("tls.key"))
 }
 
 /// The README's commands. Other scenarios check that no client notices them.
@@ -77,7 +186,7 @@ fn grow(admin: &Admin, nodes: &[Node], [pivoted, initialized]: [&str; 2]) {
     for node in &nodes[1..] {
         admin.join(node, &commands);
     }
-    wait_ready(&admin.fixture, "kube-etcd", 3, LIMIT);
+    wait_ready(&admin.fixture, "kube-etcd", nodes.len().try_into().unwrap(), LIMIT);
 }
 
 fn create_secret(admin: &Admin, value: &str) {

@@ -51,6 +51,11 @@ impl Machines {
         machines
     }
 
+    /// A path below the shell's directory.
+    pub fn path(&self, path: &str) -> PathBuf {
+        self.dir.path().join(path)
+    }
+
     /// Saves the old machine's keys beside the backups.
     pub fn save_keys(&self) {
         let root = self.dir.path().join("old");

@@ -1,11 +1,11 @@
 //! `etcd-operator rebuild` with the real kubeadm, etcd and API server, up to the step that needs a
 //! kubelet. `tests/e2e/rebuild` has the rest.
 
+mod etcd_ca;
 mod growth;
 mod harness;
 mod other_machines;
 mod rehearsal;
-mod replaced_ca;
 
 use etcd_operator_test_etcd::tool;
 use harness::Machines;

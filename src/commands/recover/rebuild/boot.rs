@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use etcd_operator_api::EtcdCluster;
-use etcd_operator_api::cluster::default_version;
+use etcd_operator_api::cluster::{NEW_CA, default_version};
 use etcd_operator_api::growth::{self, GROWS_FROM};
 use etcd_operator_backup::keys::{Bundle, File, Unsaved};
 use etcd_operator_etcd::db::Db;
@@ -20,7 +20,7 @@ use super::args::RebuildArgs;
 use super::backoff::{end_backoff, is_backing_off};
 use super::buckets::Buckets;
 use super::error::{RebuildError, Result};
-use super::etcd_ca::{self, EtcdCa};
+use super::etcd_ca::{Choice, EtcdCa, api_server_ca_path};
 use super::etcd_data::NewMember;
 use super::journal::Journal;
 use super::machine::{Machine, OWN_DIR, below};
@@ -67,7 +67,7 @@ fn kubeadm_config_path() -> PathBuf {
     Path::new(OWN_DIR).join("kubeadm-init.yaml")
 }
 
-/// Adds to the keys what `boot` needs from the data: etcd's CA, and kubeadm's configuration.
+/// Adds to the keys what `boot` needs: etcd's CA, and kubeadm's configuration.
 pub(super) fn plan(
     args: &RebuildArgs,
     machine: &Machine,
@@ -83,12 +83,13 @@ pub(super) fn plan(
     let mut edited_backups = objects.custom("etcdbackups")?;
     edited_backups.retain(|_, backup| is_backing_off(backup));
     edited_backups.extend(buckets.suspended.iter().map(|backup| backup.edit.clone()));
-    let ca = EtcdCa::read(&objects, datastore);
+    let pki_dir = kubeadm.first().map(|cluster| boot::pki_dir(text(cluster, "/certificatesDir")));
+    let choice = Choice::make(&objects, keys, datastore, pki_dir.as_deref(), machine)?;
     let mut next_steps = match kubeadm.first() {
         Some(_) => steps_with_kubeadm(&objects, datastore)?,
         None => steps_with_installer(args, datastore, &peer_url),
     };
-    let warnings = complete_keys(keys, ca.as_ref(), &kubeadm, datastore, machine);
+    let warnings = complete_keys(keys, choice.ca.as_ref(), pki_dir, &kubeadm, datastore, machine);
 
     let data_dir = args.boot_data_dir.clone();
     let mut member = NewMember::new(data, &args.boot_name, peer_url, data_dir);
@@ -101,6 +102,12 @@ pub(super) fn plan(
     if !kubeadm.is_empty() && is_size_automatic(datastore) {
         grow_from_one_member(&mut object);
     }
+    if let Some(secret) = choice.outdated_secret {
+        member.edits.deletions.insert(secret);
+        if let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") {
+            annotations.remove(NEW_CA);
+        }
+    }
     if object != datastore.object {
         member.edits.puts.insert(datastore.key.clone(), object.to_string().into());
     }
@@ -108,11 +115,10 @@ pub(super) fn plan(
         end_backoff(&mut backup);
         member.edits.puts.insert(key, backup.to_string().into());
     }
-    let reminder = etcd_ca::reminder(ca.as_ref());
-    next_steps.push(reminder.clone());
+    next_steps.push(choice.note.clone());
     let mut report = Report { next_steps, ..Report::new(Outcome::Prepared, data) };
     report.warnings.extend(warnings);
-    Ok(Plan { member, old_api, actions: vec![reminder], report })
+    Ok(Plan { member, old_api, actions: vec![choice.note], report })
 }
 
 fn is_size_automatic(datastore: &Datastore) -> bool {
@@ -133,13 +139,12 @@ fn grow_from_one_member(cluster: &mut Value) {
 fn complete_keys(
     keys: &mut Bundle,
     ca: Option<&EtcdCa>,
+    pki_dir: Option<PathBuf>,
     kubeadm: &[Value],
     datastore: &Datastore,
     machine: &Machine,
 ) -> Vec<String> {
-    let pki_dir = kubeadm.first().map(|cluster| boot::pki_dir(text(cluster, "/certificatesDir")));
-    let of_api_server = keys.api_server.flag("etcd-cafile").map(Path::new);
-    let of_api_server = of_api_server.and_then(|path| keys.api_server.host_path(path));
+    let of_api_server = api_server_ca_path(keys);
     let of_boot = pki_dir.as_ref().map(|dir| dir.join("ca.crt"));
     let ca_files = Vec::from_iter(of_api_server.into_iter().chain(of_boot));
     let warnings = ca.map(|ca| ca.disagreements(keys, &ca_files)).unwrap_or_default();
@@ -219,13 +224,29 @@ fn steps_with_kubeadm(objects: &Objects<'_>, datastore: &Datastore) -> Result<Ve
     steps.extend(larger_size.map(|_| format!("Start with one member: {scale} --replicas=1")));
     steps.push(format!(
         "Pivot: etcd-operator pivot --restored {names} --image {}",
-        image.unwrap_or_else(|| "IMAGE".to_owned())
+        image.map_or_else(|| "IMAGE".to_owned(), not_older_than_this_release)
     ));
     let join = "Join the other control-plane nodes as `pivot` and `kubeadm init` say";
     steps.extend(is_automatic.then(|| join.to_owned()));
     steps
         .extend(larger_size.map(|size| format!("{join}, and then run: {scale} --replicas={size}")));
     Ok(steps)
+}
+
+/// `boot` and `pivot` write what this release's pods need, which an older image may not understand.
+fn not_older_than_this_release(image: String) -> String {
+    const RELEASE: &str = env!("CARGO_PKG_VERSION");
+    let numbers = |version: &str| {
+        version.split('.').map(|number| number.parse().ok()).collect::<Option<Vec<u32>>>()
+    };
+    match image.rsplit_once(":v") {
+        Some((name, version))
+            if numbers(version).is_some_and(|old| Some(old) < numbers(RELEASE)) =>
+        {
+            format!("{name}:v{RELEASE}")
+        }
+        _ => image,
+    }
 }
 
 const DELETE_NODES: &str = "Delete the Nodes that no longer exist: kubectl delete node NAME";
@@ -266,4 +287,19 @@ fn check_flags(args: &RebuildArgs) -> Result<String> {
     let by_default = || Some(url::https(boot::default_address()?, boot::PEER_PORT));
     let missing = "this machine has no default route, so add --boot-peer-url https://IP:12380";
     args.boot_peer_url.clone().or_else(by_default).ok_or_else(|| usage(missing))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_image_of_an_older_release_is_replaced() {
+        let own = concat!("host:5000/operator:v", env!("CARGO_PKG_VERSION"));
+        assert_eq!(not_older_than_this_release("host:5000/operator:v0.7.0".into()), own);
+        for kept in [own, "host/operator:v100.0.0", "host/operator:v0.7.0@sha256:00", "host/a:dev"]
+        {
+            assert_eq!(not_older_than_this_release(kept.into()), kept);
+        }
+    }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use etcd_operator_backup::keys::Bundle;
 use etcd_operator_command::console::Console;
+use etcd_operator_node::ca_keys::{self, CaKeys};
 use etcd_operator_node::disk::check_room;
 use rustix::fs::{FlockOperation, flock};
 
@@ -119,7 +120,13 @@ impl Machine {
     }
 
     pub(super) fn write_keys(&self, keys: &Bundle) -> Result<()> {
-        Ok(keys.unpack(&self.root)?)
+        keys.unpack(&self.root)?;
+        let of_etcd = CaKeys::new(self.path(ca_keys::DIR));
+        let unpacked = of_etcd.all().map_err(failed)?;
+        if unpacked.is_empty() {
+            return Ok(());
+        }
+        of_etcd.restore_modes(unpacked.keys()).map_err(failed)
     }
 
     /// Flushes the file system of a directory. kubeadm syncs nothing that it writes.

@@ -36,6 +36,10 @@ const SHARED: [&str; 8] = [
     "etcd/ca.key",
 ];
 
+/// Where each control-plane node of a pivoted cluster has the keys of etcd's CAs. The path does not
+/// follow `certificatesDir`, and no flag names it.
+const ETCD_CA_KEYS: &str = "/etc/kubernetes/pki/etcd-operator/ca";
+
 /// What kubeadm issues for a node, each with the key that this takes.
 const ISSUED: [(&str, &str); 10] = [
     ("apiserver.crt", "ca.key"),
@@ -120,6 +124,7 @@ fn collect_up_to(node: Node<'_>, max_bytes: u64) -> Result<Bundle, Error> {
         reader.add_shared_files(&api_server, directory)?;
     }
     reader.add_keys(&api_server)?;
+    reader.add_etcd_ca_keys()?;
     for component in std::iter::once(&api_server).chain(&controller_manager).chain(&scheduler) {
         for path in component.flags.iter().flat_map(references::in_flag) {
             reader.add_named(component, &path)?;
@@ -171,7 +176,7 @@ fn external_keys(bundle: &Bundle, node: Node<'_>) -> Vec<Unsaved> {
     if signer.is_some_and(|endpoint| !endpoint.is_empty()) {
         external.push(Unsaved::ExternalSigner);
     }
-    // Where kubeadm issues no certificates for etcd, that CA's key is in a Secret, and so in the data.
+    // Where kubeadm issues no certificates for etcd, a rebuild can do with a new CA.
     let etcd_manifest = Host { root: node.root }.locate(&node.manifests.join("etcd.yaml"));
     let needs_etcd_key = etcd_manifest.is_some_and(|manifest| manifest.exists());
     let needed = CA_FLAGS.into_iter().filter(|flag| needs_etcd_key || *flag != "etcd-cafile");
@@ -273,6 +278,19 @@ impl<'a> Reader<'a> {
         for certificate in CA_FLAGS.into_iter().filter_map(|flag| api_server.path_of(flag)) {
             for key in public_keys::key_paths(&certificate) {
                 self.add_if_present(api_server, &key)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_etcd_ca_keys(&mut self) -> Result<(), Error> {
+        for name in self.names_in(Path::new(ETCD_CA_KEYS)) {
+            let path = Path::new(ETCD_CA_KEYS).join(name);
+            // Any other file is still being written.
+            if path.extension().is_some_and(|extension| extension == "pem")
+                && let Some(found) = Found::at(self.host.locate(&path), &path)?
+            {
+                self.add(&found)?;
             }
         }
         Ok(())

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use etcd_operator_backup::keys::{self, Bundle, Unsaved};
+use etcd_operator_node::ca_keys::{self, CaKeys};
 use serde_json::json;
 
 use super::harness::{API_SERVER, Machine, fixture_bundle, provider, rule};
@@ -62,6 +63,20 @@ fn shared_keys_and_named_files_are_saved_through_mounts_and_links() {
     );
     assert_eq!(names_below(&bundle, "/etc"), "");
     assert_eq!(bundle.file(Path::new("/srv/extra/audit.yaml")).unwrap().content(), b"rules: []");
+}
+
+#[test]
+#[ignore = "needs kubeadm and root"]
+fn the_keys_of_etcds_cas_are_saved_with_any_certificates_dir_and_a_new_one_is_a_new_version() {
+    let machine = Machine::with_certificates_in("/opt/pki");
+    let on_node = CaKeys::new(machine.path(ca_keys::DIR));
+    on_node.store("old", b"old key").unwrap();
+    let before = machine.collect().fingerprint(&[]);
+    on_node.store("new", b"new key").unwrap();
+
+    let bundle = machine.collect();
+    assert_eq!(names_below(&bundle, ca_keys::DIR), "new.pem old.pem");
+    assert_ne!(bundle.fingerprint(&[]), before);
 }
 
 #[test]
