@@ -24,6 +24,7 @@ use self::node_files::Scan;
 use crate::agent::Agent;
 use crate::args::AgentArgs;
 use crate::boot::BootTasks;
+use crate::ca_rotation::CaRotation;
 use crate::context::MemberContext;
 use crate::error::AgentError;
 use crate::host::{self, sockets};
@@ -36,7 +37,7 @@ use crate::tasks::former::Former;
 use crate::tasks::recording::Recorders;
 use crate::tasks::{Tasks, backup, preflight, snapshot, wal_check};
 use crate::validate::validate;
-use crate::{kubeadm, relay};
+use crate::{ca_keys, kubeadm, relay};
 
 /// The interval while clients are counted or boot etcd is drained.
 const FAST_INTERVAL: Duration = Duration::from_millis(500);
@@ -62,6 +63,7 @@ pub(crate) struct Reconciler {
     recorders: Recorders,
     former: Former,
     key_backup: KeyBackup,
+    ca_rotation: CaRotation,
     boot_tasks: BootTasks,
     kubeadm_tasks: kubeadm::Tasks,
 }
@@ -80,6 +82,7 @@ impl Reconciler {
             recorders: Recorders::default(),
             former: Former::default(),
             key_backup: KeyBackup::default(),
+            ca_rotation: CaRotation::default(),
             boot_tasks: BootTasks::default(),
             kubeadm_tasks: kubeadm::Tasks::default(),
         }
@@ -144,6 +147,7 @@ impl Reconciler {
         report.status.recordings = report.record(recordings).unwrap_or_default();
         report.status.recordings.extend(self.former.reconcile(&context));
         report.status.keys = self.key_backup.reconcile(&context);
+        report.status.ca_rotation = self.ca_rotation.reconcile(&context, &report.status);
         self.last_status = Arc::new(report.status.clone());
         report
     }
@@ -211,7 +215,8 @@ impl Reconciler {
 pub(crate) fn check_mounts(args: &AgentArgs) -> Result<(), AgentError> {
     let mounts = [&args.static_pod_path, &args.data_root, &args.operator_root];
     let adopted = host::kubeadm::adopted_data(args);
-    let mut mounts = mounts.into_iter().chain(&adopted);
+    let of_keys = ca_keys::mounts(args);
+    let mut mounts = mounts.into_iter().chain(&adopted).chain(&of_keys);
     let Some(path) = mounts.find(|path| is_deleted(path)) else { return Ok(()) };
     tracing::error!(
         path = %path.display(),

@@ -5,6 +5,8 @@
 
 mod backup;
 mod boot;
+mod ca_keys;
+mod ca_rotation;
 mod handover;
 mod harness;
 mod restore;
@@ -50,6 +52,8 @@ fn spec(role: Role) -> EtcdMemberSpec {
         recipients: Vec::new(),
         evictions: 0,
         node_gone: false,
+        ca_keys: None,
+        ca_rotation: None,
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod command_line;
 pub(crate) mod endpoint;
 pub(crate) mod file_cache;
 pub(crate) mod files;
+mod handshake;
 pub(crate) mod helper_pod;
 pub(crate) mod kubeadm;
 pub(crate) mod processes;
@@ -26,13 +27,17 @@ use etcd_operator_node::changes::Changes;
 use etcd_operator_node::quorum::{self, Absence};
 use futures::future::BoxFuture;
 use rustix::process::Signal;
+use tokio_rustls::rustls::ClientConfig;
 
-pub use self::processes::Signalled;
+pub use self::handshake::Answer;
+pub use self::processes::{Instance, Signalled};
 
 /// The timeout for the other members' responses before a pod is replaced.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 /// The timeout for one TCP connection of the preflight checks.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The timeout for a server's answer to a certificate.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a check of a [`Host`] failed. The agent only reports it, so each implementation chooses its
 /// own error types.
@@ -67,6 +72,21 @@ pub trait Host: Send + Sync {
     /// # Errors
     /// When a signal would be denied.
     fn may_signal(&self, pid: i32) -> std::io::Result<()>;
+    /// Signals a process, unless it has exited.
+    ///
+    /// # Errors
+    /// When the signal may not be sent.
+    fn signal_instance(&self, _proc: &Path, _process: &Instance, _: Signal) -> std::io::Result<()> {
+        Err(std::io::ErrorKind::Unsupported.into())
+    }
+    /// Shows a client's certificate to the TLS server at this address.
+    fn try_certificate(
+        &self,
+        _address: SocketAddr,
+        _client: ClientConfig,
+    ) -> BoxFuture<'_, Result<Answer, HostError>> {
+        Box::pin(std::future::ready(Err("this host makes no TLS connections".into())))
+    }
     /// Checks that an address accepts TCP connections.
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>>;
     /// Whether an interface of the node has this address, so that a process could listen there.
@@ -124,6 +144,26 @@ impl Host for Linux {
 
     fn may_signal(&self, pid: i32) -> std::io::Result<()> {
         processes::may_signal(pid)
+    }
+
+    fn signal_instance(
+        &self,
+        proc: &Path,
+        process: &Instance,
+        signal: Signal,
+    ) -> std::io::Result<()> {
+        processes::signal_if(process.pid, signal, || process.runs(proc)).map(drop)
+    }
+
+    fn try_certificate(
+        &self,
+        address: SocketAddr,
+        client: ClientConfig,
+    ) -> BoxFuture<'_, Result<Answer, HostError>> {
+        Box::pin(async move {
+            let answer = clock::within(HANDSHAKE_TIMEOUT, handshake::answer(address, client)).await;
+            Ok(answer.ok_or("it has timed out")??)
+        })
     }
 
     fn reach<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<(), HostError>> {

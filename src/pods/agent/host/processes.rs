@@ -1,4 +1,4 @@
-//! Finds etcd and the API servers in the node's `/proc`, and signals boot etcd.
+//! Finds etcd and the API servers in the node's `/proc`, and signals them.
 //!
 //! An etcd is recognized by its program's name and its `--listen-client-urls`. It is the operator's
 //! if its parent is a keeper, and otherwise counts as boot etcd.
@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 
+use etcd_operator_node::boot::default_address;
 use etcd_operator_node::control_plane::{self, parent_id, process_ids, runs_program};
 use etcd_operator_types::url::{canonical, https};
 
@@ -94,8 +95,8 @@ fn api_server_commands(proc: &Path) -> impl Iterator<Item = (i32, Vec<String>)> 
 
 /// One run of a program. PIDs are reused, so its start time belongs to it.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) struct Instance {
-    pid: i32,
+pub struct Instance {
+    pub(super) pid: i32,
     /// In clock ticks since the machine booted.
     started: u64,
 }
@@ -118,18 +119,57 @@ pub(crate) fn api_server_instances(proc: &Path) -> Vec<Instance> {
     api_server_commands(proc).filter_map(|(pid, _)| Instance::of(proc, pid)).collect()
 }
 
+/// An API server's process.
+pub(crate) struct RunningApiServer {
+    pub(crate) instance: Instance,
+    /// Names the instance, and the boot of the machine in which it runs.
+    pub(crate) id: String,
+    pub(crate) local_url: String,
+    /// Its URL for other nodes.
+    pub(crate) url: String,
+    /// Whether its CA file for etcd is the one that the operator maintains.
+    pub(crate) has_own_files: bool,
+}
+
+/// The node's API server. Of several, it is the one whose CA file for etcd is in `pki`.
+pub(crate) fn main_api_server(proc: &Path, pki: &Path) -> Option<RunningApiServer> {
+    let boot = std::fs::read_to_string(proc.join("sys/kernel/random/boot_id")).unwrap_or_default();
+    let of_process = |(pid, arguments): (i32, Vec<String>)| {
+        let instance = Instance::of(proc, pid)?;
+        let (ip, port) = local_address(&arguments)?;
+        let advertised = address(&arguments, "advertise-address")
+            .or(address(&arguments, "bind-address"))
+            .or_else(default_address)?;
+        let ca_file = flag(&arguments, "etcd-cafile");
+        Some(RunningApiServer {
+            id: format!("{pid}/{}/{}", instance.started, boot.trim()),
+            instance,
+            local_url: https(ip, port),
+            url: https(advertised, port),
+            has_own_files: ca_file.is_some_and(|file| Path::new(&file).starts_with(pki)),
+        })
+    };
+    api_server_commands(proc).filter_map(of_process).max_by_key(|server| server.has_own_files)
+}
+
 /// The URL of an API server that runs on the node.
 pub(crate) fn api_server_url(proc: &Path) -> Option<String> {
-    pids(proc).find_map(|pid| {
-        let arguments = command_line(proc, pid);
-        if !runs_program(&arguments, "kube-apiserver") {
-            return None;
-        }
-        let bound = flag(&arguments, "bind-address").and_then(|ip| ip.parse::<IpAddr>().ok());
-        let ip = bound.filter(|ip| !ip.is_unspecified()).unwrap_or(Ipv4Addr::LOCALHOST.into());
-        let port = flag(&arguments, "secure-port").map_or(Some(6443), |port| port.parse().ok())?;
-        Some(https(ip, port))
-    })
+    let (ip, port) = api_server_commands(proc).find_map(|(_, words)| local_address(&words))?;
+    Some(https(ip, port))
+}
+
+/// Where the node reaches the API server with these arguments.
+fn local_address(arguments: &[String]) -> Option<(IpAddr, u16)> {
+    let ip = address(arguments, "bind-address").unwrap_or(Ipv4Addr::LOCALHOST.into());
+    Some((ip, flag(arguments, "secure-port").map_or(Some(6443), |port| port.parse().ok())?))
+}
+
+fn address(arguments: &[String], name: &str) -> Option<IpAddr> {
+    flag(arguments, name)?.parse().ok().filter(|ip: &IpAddr| !ip.is_unspecified())
+}
+
+pub(crate) fn has_kubelet(proc: &Path) -> bool {
+    pids(proc).any(|pid| runs_program(&command_line(proc, pid), "kubelet"))
 }
 
 fn pids(proc: &Path) -> impl Iterator<Item = i32> {
@@ -160,12 +200,21 @@ pub enum Signalled {
     Gone,
 }
 
-/// Signals boot etcd through a pidfd, so that a reused PID is never hit.
+/// Signals boot etcd.
 pub(crate) fn signal(
     proc: &Path,
     pid: i32,
     endpoint: SocketAddr,
     signal: Signal,
+) -> std::io::Result<Signalled> {
+    signal_if(pid, signal, || is_etcd(proc, pid, endpoint) && !parent_is_keeper(proc, pid))
+}
+
+/// Signals through a pidfd, so that a reused PID is never hit.
+pub(super) fn signal_if(
+    pid: i32,
+    signal: Signal,
+    is_meant: impl Fn() -> bool,
 ) -> std::io::Result<Signalled> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(Signalled::Gone) };
     let handle = match pidfd_open(number, PidfdFlags::empty()) {
@@ -174,7 +223,7 @@ pub(crate) fn signal(
         Err(error) => return Err(error.into()),
     };
     // The handle refers to the process that has the PID now, so check it again.
-    if !is_etcd(proc, pid, endpoint) || parent_is_keeper(proc, pid) {
+    if !is_meant() {
         return Ok(Signalled::Gone);
     }
     match pidfd_send_signal(&handle, signal) {

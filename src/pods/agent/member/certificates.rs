@@ -14,6 +14,10 @@ use crate::host::file_cache::FileCache;
 use crate::host::files;
 use crate::problem::{Problem, ProblemReason};
 
+/// The node's client certificate from before the last change of the CA, followed by that CA's
+/// certificate and the client's key. With it the agent proves that the old CA is refused.
+pub(crate) const FORMER_CLIENT: &str = "former-client.pem";
+
 static CACHE: LazyLock<FileCache<Certificate>> = LazyLock::new(FileCache::default);
 
 /// Whether a CA file may be installed that lacks the CA of the node's certificates. etcd reloads its
@@ -74,10 +78,24 @@ pub(crate) fn install(
         }
     }
     if is_for_next_keys {
+        // The API server's directory has no peer certificate, and no proof needs its key.
+        if certificates.peer.is_some() {
+            keep_former_client(pki)?;
+        }
         key_switch::switch(pki, &Vec::from_iter(leaves.iter().map(|(kind, _)| *kind)))?;
         tracing::info!(dir = %pki.display(), "installed new keys, with certificates of a new CA");
     }
     Ok(())
+}
+
+fn keep_former_client(pki: &Path) -> Result<(), Problem> {
+    let read = |name| files::read(&pki.join(name)).map(Option::unwrap_or_default);
+    let (certificate, bundle) = (read("client.crt")?, read("ca.crt")?);
+    let Some(issuer) = tls::issuer_ids(&certificate, &bundle).into_iter().next() else {
+        return files::remove(&pki.join(FORMER_CLIENT)).map(drop);
+    };
+    let parts = [certificate, tls::ca_with_id(&bundle, &issuer).into_bytes(), read("client.key")?];
+    files::write(&pki.join(FORMER_CLIENT), &parts.join(&b'\n'), files::SECRET)
 }
 
 /// Keeps the installed certificate of the first CA, and replaces the other CAs with those offered.

@@ -86,6 +86,13 @@ pub(crate) fn loaded_by_api_servers(
     Ok(loaded.map(|(ca, _)| ca).collect())
 }
 
+/// Whether an API server is recorded as older than one of the CAs in its CA file.
+pub(crate) fn predates_a_ca(paths: &Paths, server: &processes::Instance) -> bool {
+    let recorded: Option<BTreeMap<String, Vec<processes::Instance>>> =
+        files::read_json(&paths.dir.join(EARLIER_API_SERVERS)).ok().flatten();
+    recorded.is_some_and(|recorded| recorded.values().flatten().any(|known| known == server))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

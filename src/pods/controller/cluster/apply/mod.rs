@@ -2,6 +2,8 @@
 
 pub(super) mod alarm;
 mod boot;
+pub(super) mod ca_keys;
+pub(super) mod ca_rotation;
 pub(super) mod certificates;
 pub(super) mod confirm;
 pub(super) mod default_backup;

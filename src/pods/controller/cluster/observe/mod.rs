@@ -3,10 +3,12 @@
 //! from the connections and caches through which it reads.
 
 pub(super) mod admission;
+pub(super) mod api_server_restart;
 pub(super) mod api_servers;
 pub(super) mod boot;
 mod boot_node;
 mod ca;
+pub(super) mod ca_keys;
 mod ca_rotation;
 mod client_certificate;
 pub(super) mod clients;
@@ -95,8 +97,15 @@ async fn objects(
         None => Vec::new(),
     };
     let mode = mode::of(&cluster, &members);
-    let subject =
-        ca::Subject { cluster: &cluster, mode: &mode, members: &members, nodes: &all_nodes, now };
+    let keys = &context.args.ca_keys;
+    let subject = ca::Subject {
+        cluster: &cluster,
+        mode: &mode,
+        members: &members,
+        nodes: &all_nodes,
+        keys,
+        now,
+    };
     let (ca, rotation) = subject.read(context, connections).await?;
     let pod_security = if needs_preflight { preflight::pod_security(context).await? } else { None };
     // After the loss of all machines, the new boot etcd may be on none of the Nodes.

@@ -3,11 +3,17 @@
 use etcd_operator_api::EtcdClusterStatus;
 use etcd_operator_api::cluster::{API_SERVERS_TRUST, CaStatus};
 use etcd_operator_api::condition::{ConditionReason as Reason, ConditionType as Type};
+use etcd_operator_plan::lifecycle::api_server_restart::{self, Decision};
 use etcd_operator_plan::lifecycle::ca_rotation::Stage;
+use etcd_operator_types::names::OVERRULE;
 use etcd_operator_types::{HoldReason, NodeName, links};
 
 use super::conditions::Conditions;
+use crate::cluster::observe::api_server_restart::{api_servers, is_requested, pause};
 use crate::cluster::view::{CaRotation, View};
+
+/// Only the command edits the Secret, so a replacement rests while it does not run.
+const CONTINUE: &str = "if `kubectl etcd rotate-ca` is not running, run it again to continue";
 
 /// The reason and the message of a cluster whose Secret is not in effect yet.
 pub(super) fn pending(view: &View) -> Option<(String, String)> {
@@ -30,7 +36,8 @@ pub(super) fn record(view: &View, status: &mut EtcdClusterStatus) {
         }
         return;
     };
-    let current = CaStatus { chain: secret.chain(), trusted: facts.bundle.clone() };
+    let current =
+        CaStatus { chain: secret.chain(), trusted: facts.bundle.clone(), ..CaStatus::default() };
     if let Some(stage) = facts.stage() {
         let needs_restarts = matches!(stage, Stage::Load(_) | Stage::Unload(_));
         let (reason, mut message) = describe(view, stage);
@@ -39,8 +46,7 @@ pub(super) fn record(view: &View, status: &mut EtcdClusterStatus) {
         }
         if !facts.is_signer_valid {
             message = format!(
-                "the CA whose key is in the Secret has expired, or is not valid yet (see {}); \
-                 {message}",
+                "the CA that is to sign has expired, or is not valid yet (see {}); {message}",
                 links::KEY_LEAKED
             );
         }
@@ -64,14 +70,7 @@ fn describe(view: &View, stage: Stage) -> (Reason, String) {
                 list(view, &nodes)
             ),
         ),
-        Stage::RestartApiServers(nodes) => (
-            Reason::ApiServerRestartNeeded,
-            format!(
-                "restart the API server on {}, one at a time, because an API server loads the new \
-                 CA only when it starts",
-                list(view, &nodes)
-            ),
-        ),
+        Stage::RestartApiServers(nodes) => (Reason::ApiServerRestartNeeded, restarts(view, &nodes)),
         Stage::Confirm(ca) => (
             Reason::ApiServerNotConfirmed,
             format!(
@@ -80,20 +79,30 @@ fn describe(view: &View, stage: Stage) -> (Reason, String) {
                  restart it; then annotate this EtcdCluster with {API_SERVERS_TRUST}={ca}"
             ),
         ),
+        Stage::ReplaceKey if is_requested(view) => {
+            (Reason::CaKeyNotReplaced, format!("the new CA is trusted; {CONTINUE}"))
+        }
         Stage::ReplaceKey => {
             let clients = match view.mode.serves_applications {
                 true => "once each application has loaded the new ca.crt, ",
                 false => "",
             };
             let message = format!(
-                "the new CA is trusted; {clients}put its key into tls.key of the CA's Secret (to \
-                 keep the old CA instead, remove the new one from tls.crt)"
+                "the new CA is trusted; {clients}put its key into tls.key of the CA's Secret, and \
+                 its certificate first in tls.crt (to keep the old CA instead, remove the new one \
+                 from tls.crt)"
             );
             (Reason::CaKeyNotReplaced, message)
         }
         Stage::ReplaceCertificates(nodes) => (
             Reason::CertificatesNotReplaced,
             format!("waiting for {} to install new keys and certificates", list(view, &nodes)),
+        ),
+        Stage::RemoveOld(_) if is_requested(view) => (
+            Reason::OldCaInSecret,
+            format!(
+                "all nodes have certificates of the new CA, but the old CA still opens etcd; {CONTINUE}"
+            ),
         ),
         Stage::RemoveOld(cas) => {
             let clients = match view.mode.serves_applications {
@@ -114,6 +123,32 @@ fn describe(view: &View, stage: Stage) -> (Reason, String) {
                  restarts the members one at a time",
                 list(view, &nodes)
             ),
+        ),
+    }
+}
+
+/// Who restarts the API servers on these nodes, and what that waits for.
+fn restarts(view: &View, nodes: &[NodeName]) -> String {
+    let nodes = list(view, nodes);
+    let decision =
+        is_requested(view).then(|| api_server_restart::decide(&api_servers(view), pause(view)));
+    match decision {
+        Some(Decision::Restart { .. }) => {
+            format!("the operator restarts the API server on {nodes}, one at a time")
+        }
+        Some(Decision::WaitFor(unready)) => format!(
+            "waiting until the API server on {} answers /readyz; the operator then restarts the one \
+             on {nodes}, one at a time",
+            list(view, &unready)
+        ),
+        Some(Decision::NeedsPause) => format!(
+            "the only API server, on {nodes}, must be restarted, and the API is down meanwhile; to \
+             accept that, annotate this EtcdCluster with {OVERRULE}={}",
+            HoldReason::ToleranceTooLow
+        ),
+        Some(Decision::Done) | None => format!(
+            "restart the API server on {nodes}, one at a time, because an API server loads the new \
+             CA only when it starts"
         ),
     }
 }
