@@ -85,7 +85,7 @@ impl Take {
 }
 
 /// The progress of a one-time backup.
-fn progress(backup: &EtcdBackup) -> Operation<Verdict> {
+pub(crate) fn progress(backup: &EtcdBackup) -> Operation<Verdict> {
     let status = backup.status.clone().unwrap_or_default();
     if let Some(run) = status.run {
         let at = run.node.map(|node| format!(" on {node}")).unwrap_or_default();

@@ -8,8 +8,6 @@ use etcd_operator_client::ClientError;
 use etcd_operator_command::links::{self, QUORUM_LOST, RESTORE, RUNBOOKS, SECURITY};
 use etcd_operator_command::runtime::CommandError;
 
-use crate::offsite::Refusal;
-
 /// Why a command failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubectlError {
@@ -88,6 +86,11 @@ pub(crate) enum KubectlError {
     BackupExists(String),
     #[error("EtcdBackup {0} was deleted before it finished")]
     BackupDeleted(String),
+    #[error(
+        "the cluster is being given back to kubeadm, and the operator no longer watches its health; \
+         the released nodes are {0:?}; run `etcd-operator release` on the others"
+    )]
+    Releasing(Vec<String>),
     #[error("EtcdBackup {0} has no backup yet: see `kubectl etcd backups`")]
     NoBackupYet(String),
     #[error("--to: EtcdBackup {0} is not continuous; see `kubectl etcd backups`")]
@@ -123,7 +126,9 @@ pub(crate) enum KubectlError {
     NotReady { cluster: String, reason: String, message: String },
 
     #[error("nothing was changed: {0}")]
-    Offsite(#[from] Refusal),
+    Offsite(#[from] crate::offsite::Refusal),
+    #[error("nothing was changed: {0}")]
+    RotateCa(#[from] crate::rotate_ca::Refusal),
 
     #[error("{0}")]
     Past(String),

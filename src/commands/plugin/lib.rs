@@ -23,6 +23,7 @@ mod recorders;
 mod report;
 mod restore;
 mod revert;
+mod rotate_ca;
 mod session;
 mod settings;
 mod status;
@@ -167,6 +168,19 @@ enum Verb {
   3  A defragmentation failed; the error is printed
   4  Still in progress")]
     Defrag(defrag::Defrag),
+    /// Replace etcd's CA, and the keys of all members, relays and API servers.
+    ///
+    /// The new CA's key is created on a control-plane node, and is never in a Secret. Each member is
+    /// restarted twice and each API server once, one at a time. The command ends by proving that each
+    /// port refuses the old CA. If it is interrupted, run it again to continue. After a leak, close
+    /// etcd's ports first. It is for pivoted clusters.
+    #[command(after_long_help = "Exit codes:
+  0  Replaced, and the old CA is refused; with --dry-run, all checks passed
+  1  The request failed or was refused; nothing was changed
+  2  Invalid usage
+  3  A step or the backup has failed, or this run has no proof; the reason is printed
+  4  Not finished; run the command again")]
+    RotateCa(rotate_ca::RotateCa),
     /// Print a member's etcd log.
     Logs(logs::Logs),
     /// Collect diagnostics into a tar file. No Secrets are read.
@@ -199,6 +213,7 @@ async fn run(KubectlArgs { connection, verb }: KubectlArgs) -> Result<u8, Kubect
         Verb::Restore(args) => args.run(&session).await,
         Verb::MoveLeader(args) => args.run(&session).await,
         Verb::Defrag(args) => args.run(&session).await,
+        Verb::RotateCa(args) => args.run(&session).await,
         Verb::Logs(args) => args.run(&session).await,
         Verb::SupportBundle(args) => args.run(&session).await,
     };

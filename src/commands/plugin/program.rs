@@ -13,7 +13,7 @@ const GROUPS: [Group; 4] = [
     ("Inspect", &["status", "members", "usage", "logs", "support-bundle"]),
     ("Undo an accident", &["history", "undelete", "revert", "at"]),
     ("Back up and restore", &["offsite", "backup", "backups", "restore"]),
-    ("Maintain", &["move-leader", "defrag"]),
+    ("Maintain", &["move-leader", "defrag", "rotate-ca"]),
 ];
 
 /// Inspect and operate etcd through the Kubernetes API.

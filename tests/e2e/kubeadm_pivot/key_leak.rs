@@ -8,6 +8,7 @@ use etcd_operator_bed::layout::Node;
 
 use super::credentials::{Credentials, Port};
 use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::rotation::rotate_ca;
 use crate::support::Fixture;
 use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::objects::{NAMESPACE, kubectl, status, wait_ready};
@@ -15,8 +16,6 @@ use crate::support::on_node::{OPERATOR, recover};
 use crate::support::runbook::Runbook;
 
 const RUNBOOK: &str = "key-leaked.md";
-/// The runbook's working directory on the first node.
-const WORK_DIR: &str = "/root/etcd-ca";
 const BACKUP_DIR: &str = "/run/bed/shared/backup";
 /// The start of the keys of the markers whose names start with `watched-`.
 const WATCHED: &str = "/registry/configmaps/kube-system/watched-";
@@ -33,14 +32,11 @@ fn a_new_ca_locks_the_old_keys_out_also_after_a_join_a_restore_and_a_recovery() 
     wait_ready(&admin.fixture, "kube-etcd", 3, LIMIT);
     let old_revision = back_up(&admin, &nodes[0]);
     let old = Credentials::copy(&admin, "old", nodes);
-    old.assert_accepted(nodes);
 
-    add_new_ca(&admin, nodes);
-    nodes.iter().for_each(|node| restart_api_server(&admin, node, nodes));
-    admin.unnoticed("the new key", nodes, || follow(&admin, &nodes[0], "5. Switch to the new key"));
-    let new = remove_old_ca(&admin, nodes, &old);
+    close_ports(&admin, nodes);
+    let new = replace_ca_while_watched(&admin, nodes, &old);
     for node in nodes {
-        admin.run(node, &script(&admin, "9. Open etcd's ports again"));
+        admin.run(node, &script(&admin, "4. Open etcd's ports again"));
     }
 
     admin.unnoticed("the join", nodes, || {
@@ -86,38 +82,18 @@ fn script(admin: &Admin, heading: &str) -> String {
     script.replace("10.0.0.1,10.0.0.2,10.0.0.3", &addresses[..3].join(","))
 }
 
-/// Runs a section of the runbook in its working directory.
-fn follow(admin: &Admin, first: &Node, heading: &str) {
-    admin.run_with_kubectl(first, &format!("cd {WORK_DIR}\n{}", script(admin, heading)));
-}
-
-fn add_new_ca(admin: &Admin, nodes: &[Node]) {
-    admin.unnoticed("the new CA", nodes, || {
+fn close_ports(admin: &Admin, nodes: &[Node]) {
+    admin.unnoticed("the closed ports", nodes, || {
         for node in nodes {
             let is_open = |port: u16| TcpStream::connect((node.ip(), port)).is_ok();
             assert_eq!([2379, 2380].map(is_open), [true; 2]);
             admin.run(node, &script(admin, "1. Close etcd's ports"));
             assert_eq!([2379, 2380].map(is_open), [false; 2], "this host is no node");
         }
-        admin.run_with_kubectl(&nodes[0], &script(admin, "2. Create a new CA"));
-        follow(admin, &nodes[0], "3. Add the new CA");
     });
 }
 
-/// The client uses the API servers that stay up.
-fn restart_api_server(admin: &Admin, node: &Node, nodes: &[Node]) {
-    let commands = script(admin, "4. Restart the API servers");
-    let (stop, check) = commands.trim().split_once('\n').unwrap();
-    assert!(stop.starts_with("crictl stop "), "{stop}");
-    let check = check.trim().replace("https://10.0.0.1:6443", &admin.api_server(node));
-    let others = Vec::from_iter(nodes.iter().filter(|other| *other != node).cloned());
-    admin.unnoticed(&format!("the restart of the API server on {}", node.name), &others, || {
-        stop_api_server(admin, node);
-        admin.run_with_kubectl(&nodes[0], &check);
-    });
-}
-
-/// Does what `crictl stop` does, which the nodes lack, and waits for the next API server.
+/// Ends the API server's process, and waits for the next one.
 fn stop_api_server(admin: &Admin, node: &Node) {
     // One that has lost its etcd may have exited by itself.
     let stopped = faults::signal(node, Process::KubeApiserver, Signal::Kill).unwrap_or_default();
@@ -128,23 +104,19 @@ fn stop_api_server(admin: &Admin, node: &Node) {
     admin.until_api_server_is_ready(node);
 }
 
-/// Removes the old CA while connections with its certificates are open. Returns the new credentials.
-fn remove_old_ca<'a>(admin: &'a Admin, nodes: &[Node], old: &Credentials<'a>) -> Credentials<'a> {
+/// Replaces the CA while connections with its certificates are open. Returns the new credentials.
+fn replace_ca_while_watched<'a>(
+    admin: &'a Admin,
+    nodes: &[Node],
+    old: &Credentials<'a>,
+) -> Credentials<'a> {
     let revision = create_marker_at(&admin.fixture, "watched-before");
     let old_watches = old.watch(nodes, WATCHED, &revision);
     old_watches.iter().for_each(|watch| watch.until_seen(admin, "watched-before"));
-    let mut last_revision = String::new();
-    admin.unnoticed("the removal of the old CA", nodes, || {
-        follow(admin, &nodes[0], "6. Remove the old CA");
-        // Both come at once, because the condition promises that nothing is left to do.
-        last_revision = create_marker_at(&admin.fixture, "watched-after");
-        old.assert_refused(nodes);
-        follow(admin, &nodes[0], "7. Replace the copies of the old CA");
-    });
+    rotate_ca(admin, nodes);
+    let last_revision = create_marker_at(&admin.fixture, "watched-after");
 
     let new = Credentials::copy(admin, "new", nodes);
-    new.assert_no_key_is_shared_with(old, nodes);
-    new.assert_accepted(nodes);
     for watch in new.watch(nodes, WATCHED, &last_revision) {
         watch.until_seen(admin, "watched-after");
     }
@@ -166,7 +138,7 @@ fn remove_node(fixture: &Fixture, node: &Node) {
     until_settled(fixture, 1);
 }
 
-/// The backup brings the old Secret back, and EtcdMembers with the old certificates.
+/// The backup has the old Secret, and EtcdMembers with the old certificates.
 fn recover_from_old_backup(admin: &Admin, nodes: &[Node]) {
     let (first, others) = nodes.split_first().unwrap();
     let fixture = &admin.fixture;
@@ -177,18 +149,18 @@ fn recover_from_old_backup(admin: &Admin, nodes: &[Node]) {
     fixture.until("the quorum is lost", LIMIT, || {
         recover(first, &["inspect"]).is_ok_and(|report| report.contains("no quorum"))
     });
-    let from_backup = ["from-snapshot", backup.trim(), &gone];
-    assert!(recover(first, &from_backup).is_err(), "the old CA has come back unasked");
-    let said = recover(first, &[&from_backup[..], &["--accept-other-ca"]].concat()).unwrap();
-    assert!(said.contains("the backup has other CAs") && said.contains(RUNBOOK), "{said}");
+    let said = recover(first, &["from-snapshot", backup.trim(), &gone]).unwrap();
+    assert!(said.contains("keeps the present certificates"), "{said}");
     stop_api_server(admin, first);
-    fixture.until("the agent refuses the old CA", LIMIT, || {
-        let member = status(fixture, "etcdmember", &format!("kube-etcd-{}", first.name));
-        member.to_string().contains("CertificateMismatch")
-    });
+    let entries = "--output=go-template={{range .data}}{{base64decode .}}{{end}}";
+    let server = admin.api_server(first);
+    let stored = kubectl(
+        fixture,
+        &["get", "secret", "etcd-ca", "-n", NAMESPACE, entries, "--server", &server],
+    );
+    assert_eq!(stored.trim(), String::from_utf8_lossy(&trusted_before).trim(), "and no key");
     assert!(trusted() == trusted_before, "the node has taken the CA of the backup");
 
-    admin.run_with_kubectl(first, &script(admin, "After a recovery"));
     fixture.bed.start(others).unwrap();
 }
 

@@ -16,6 +16,7 @@ mod permissions;
 mod protection;
 mod replicas;
 mod restore_schema;
+mod rotate_ca;
 
 use harness::{Api, ROOT};
 

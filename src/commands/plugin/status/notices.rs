@@ -224,6 +224,18 @@ pub(super) fn local_etcd() -> Notice {
     Notice { subject: "kubeadm".into(), reason: String::new(), message: LOCAL_ETCD_WARNING.into() }
 }
 
+/// Only for a cluster of `boot`. Another installer has chosen to keep the key in the Secret.
+pub(super) fn key_in_secret(cluster: &EtcdCluster, status: &EtcdClusterStatus) -> Option<Notice> {
+    status.ca.as_ref().filter(|ca| ca.key_in_secret)?;
+    Some(Notice {
+        subject: format!("Secret {}", cluster.spec.ca_secret()),
+        reason: String::new(),
+        message: "has the key of etcd's CA, so whoever may read it, or has a backup, can open \
+                  etcd; replace that CA with `kubectl etcd rotate-ca`"
+            .into(),
+    })
+}
+
 pub(super) fn no_backup() -> Notice {
     Notice {
         subject: "backup".into(),

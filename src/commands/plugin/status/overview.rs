@@ -204,6 +204,9 @@ impl Observed {
         if mode.needs_pivot && self.kubeadm_etcd == Some(KubeadmEtcd::Local) {
             all.push(notices::local_etcd());
         }
+        if mode.needs_pivot && self.kubeadm_etcd == Some(KubeadmEtcd::OfBoot) {
+            all.extend(notices::key_in_secret(&self.cluster, status));
+        }
         let can_back_up = not_adopted(status).is_none();
         if can_back_up && self.restorable().is_none() && !self.awaits_first_backup(status) {
             all.push(notices::no_backup());

@@ -96,3 +96,24 @@ fn a_missing_backup_is_no_warning_while_the_first_one_is_on_its_way() {
         assert_eq!(!shown.notices.is_empty(), is_warned, "{phase} {age:?} {suspend}");
     }
 }
+
+#[test]
+fn a_key_in_the_secret_is_a_warning_only_in_a_pivoted_cluster_of_boot() {
+    use etcd_operator_client::installation::kubeadm::KubeadmEtcd::{External, OfBoot};
+    for (kubeadm_etcd, is_pivoted, has_key, warns) in [
+        (Some(OfBoot), true, true, true),
+        (Some(OfBoot), true, false, false),
+        (Some(OfBoot), false, true, false),
+        (Some(External), true, true, false),
+        (None, true, true, false),
+    ] {
+        let ca = json!({"ca": {"chain": [], "trusted": [], "keyInSecret": has_key}});
+        let mut observed = observed(changed(healthy(), ca), vec![], vec![], Leadership::Held);
+        observed.kubeadm_etcd = kubeadm_etcd;
+        let pivot = json!({"bootMemberClientEndpoint": "https://10.0.0.1:12379"});
+        observed.cluster.spec.self_hosted =
+            is_pivoted.then(|| serde_json::from_value(pivot).unwrap());
+        let text = screen(&observed.overview(), NOW);
+        assert_eq!(text.contains("rotate-ca"), warns, "{text}");
+    }
+}
