@@ -370,10 +370,10 @@ impl Run<'_> {
         release: &Value,
         params: &PatchParams,
     ) -> Result<Option<EtcdCluster>> {
-        let patch = json!({
-            "metadata": {"resourceVersion": cluster.resource_version().filter(|_| !params.dry_run)},
-            "spec": {"paused": true, "selfHosted": {"release": release}},
-        });
+        let mut patch = json!({"spec": {"paused": true, "selfHosted": {"release": release}}});
+        if !params.dry_run {
+            objects::set(&mut patch, "/metadata/resourceVersion", cluster.resource_version());
+        }
         let name = cluster.name_any();
         match retry::patch(&self.api, &name, params, &Patch::Merge(&patch)).await {
             Err(kube::Error::Api(status)) if status.code == 409 => Ok(None),
