@@ -16,7 +16,7 @@ pub const LIMIT: Duration = Duration::from_secs(600);
 /// The bed is not a machine of its own, and has no CoreDNS.
 const IGNORED: &str = "--ignore-preflight-errors=SystemVerification,Swap,NumCPU,Mem,\
     CoreDNSUnsupportedPlugins,CoreDNSMigration";
-const IMAGE: &str = concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
+pub const IMAGE: &str = concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
 const FIRST_NODE: &str = "Create the first node";
 
 /// The name of an etcd in `tests/tools.sh`, and its version.
@@ -121,7 +121,6 @@ impl Admin {
     pub fn join(&self, node: &Node, [prepare, join]: &[String; 2]) {
         self.run(node, prepare);
         self.run(node, &self.join_line(join));
-        assert!(!self.fixture.bed.layout.disk(node, "etc/kubernetes/pki/etcd/ca.key").exists());
         self.until_api_server_is_ready(node);
     }
 

@@ -48,7 +48,7 @@ fn delete_shop(admin: &Admin) {
     space::compact(fixture, deleted + 1);
 }
 
-fn replace(admin: &Admin, old: &Node, staying: &[Node], new: &Node) {
+pub fn replace(admin: &Admin, old: &Node, staying: &[Node], new: &Node) {
     let page = Runbook::of_manual(&admin.fixture, "scaling.md").section("Replace a node");
     let script = page.script().replace("cp1", &old.name);
     let [reset, delete, wait @ ..] =

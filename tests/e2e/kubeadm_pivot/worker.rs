@@ -50,6 +50,9 @@ fn two_control_plane_nodes_and_a_worker_tolerate_the_loss_of_each_machine() {
     assert!(!on_worker(OPERATOR).join("backups/default").exists());
     assert!(!on_worker(OPERATOR).join("api-server").exists());
     assert!(!on_worker("etc/kubernetes/pki/ca.key").exists());
+    assert!(!on_worker("etc/kubernetes/pki/etcd/ca.key").exists());
+    assert!(!on_worker("etc/kubernetes/pki/etcd-operator/ca").exists());
+    super::ca_key::until_nodes_have_key(&admin, &control_plane);
 }
 
 /// The request comes first, because after a transfer of its own the operator waits in any case.

@@ -46,6 +46,13 @@ fn an_upgrade_restarts_no_member_and_a_restore_does_not_undo_it() {
         let status = fixture.cluster()["status"].take();
         status.is_object() && status["message"].as_str().is_none_or(str::is_empty)
     });
+    // The Secret keeps the key, so that a rollback works.
+    fixture.until("the node has the CA's key", LIMIT, || {
+        let ca = fixture.cluster()["status"]["ca"].take();
+        let signer = ca["chain"][0].as_str().unwrap_or_default();
+        let key = format!("etc/kubernetes/pki/etcd-operator/ca/{signer}.pem");
+        ca["keyInSecret"] == true && fixture.bed.layout.disk(&node, &key).exists()
+    });
     assert_eq!(member(), before);
 
     let controller = || get(&fixture, "deployment", "etcd-operator-controller")["spec"].take();

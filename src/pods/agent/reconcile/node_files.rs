@@ -11,8 +11,8 @@ use crate::member::seat::{self, QuorumCheck};
 use crate::member::{data_size, image_check, keeper_status, leftovers, manifest};
 use crate::mode::Mode;
 use crate::provision::{self, Inputs, Report};
-use crate::relay;
 use crate::tasks::{Tasks, copies, drill, restore};
+use crate::{ca_keys, relay};
 
 /// Whether a reconcile includes the expensive observations: API servers, direct clients and
 /// leftover data.
@@ -49,6 +49,9 @@ pub(super) fn sync(
         Role::Candidate => {}
     }
     (mode.provision)(context, inputs, &mut report);
+    if mode.is_datastore {
+        report.status.ca_keys = ca_keys::sync(context, &mut report);
+    }
     if scan == Scan::Full {
         report.status.api_servers = api_servers::scan(&args.proc);
         let measured = leftovers::gib(context);

@@ -278,7 +278,8 @@ mod tests {
 
     #[test]
     fn only_the_datastore_signs_with_a_key_of_the_node_and_only_with_that_of_the_first_ca() {
-        let (dir, now, cluster) = (tempfile::tempdir().unwrap(), clock::now(), cluster(json!({})));
+        let (dir, now, cluster) =
+            (etcd_operator_test_etcd::temp_dir(), clock::now(), cluster(json!({})));
         let keys = &CaKeys::new(dir.path().join("ca"));
         let [(old, old_key), (new, new_key)] = [(); 2].map(|()| Ca::generate("ca", now).unwrap());
         let store = |key: &str| keys.store(&pki::key_id(key.as_bytes()).unwrap(), key.as_bytes());

@@ -16,7 +16,8 @@ use crate::objects::MemberExt as _;
 
 /// The nodes are in the order of the subject's EtcdMembers.
 pub(super) fn observe(subject: &Subject<'_>, secret: Arc<Ca>) -> CaRotation {
-    let current = CaStatus { chain: secret.chain(), trusted: secret.ids().to_vec() };
+    let current =
+        CaStatus { chain: secret.chain(), trusted: secret.ids().to_vec(), ..CaStatus::default() };
     let recorded = subject.cluster.status.as_ref().and_then(|status| status.ca.clone());
     let settled = recorded.unwrap_or_else(|| current.clone());
     let now = i64::try_from(subject.now.as_millis() / 1000).unwrap_or(i64::MAX);
@@ -34,7 +35,7 @@ pub(super) fn observe(subject: &Subject<'_>, secret: Arc<Ca>) -> CaRotation {
         confirmed: subject.cluster.annotations().get(API_SERVERS_TRUST).cloned(),
     };
     let names = subject.members.iter().map(|member| member.name_any()).collect();
-    CaRotation { secret, facts, names }
+    CaRotation { secret, is_key_in_secret: false, facts, names }
 }
 
 /// The recorded chain, with the further CAs that must leave the Secret: the signer of a rotation
