@@ -429,6 +429,22 @@ spec:
                     default: false
                     description: Runs only the preflight checks and changes nothing.
                     type: boolean
+                  release:
+                    description: |-
+                      Progress of `etcd-operator release`, which gives the cluster back to kubeadm. Only that
+                      command writes this field.
+                    nullable: true
+                    properties:
+                      done:
+                        description: Names of the nodes that are released.
+                        items:
+                          type: string
+                        type: array
+                      node:
+                        description: Name of the node whose release has begun and not finished.
+                        nullable: true
+                        type: string
+                    type: object
                   skipBootMemberRemoval:
                     default: false
                     description: Keeps boot etcd as a permanent member of the cluster.
@@ -467,6 +483,8 @@ spec:
             x-kubernetes-validations:
             - message: 'spec.selfHosted: cannot be removed; the cluster''s API server depends on this etcd'
               rule: '!has(oldSelf.selfHosted) || has(self.selfHosted)'
+            - message: 'spec.paused: must stay true during a release, because the operator would replace kubeadm''s members; finish it with `etcd-operator release`'
+              rule: '!has(self.selfHosted) || !has(self.selfHosted.release) || (has(self.paused) && self.paused)'
             - message: 'spec.TLS.ca.secretName: etcd-ca is the CA of the cluster''s own datastore; name another Secret, or omit the field to have a CA generated'
               rule: has(self.selfHosted) || !has(self.TLS) || !has(self.TLS.ca) || self.TLS.ca.secretName != 'etcd-ca'
             - message: 'spec.firstPort: not allowed with spec.selfHosted, whose members listen on 2379 to 2383'
@@ -500,6 +518,29 @@ spec:
                     items:
                       type: string
                     type: array
+                  keyInSecret:
+                    description: Whether the CA's Secret has a private key. Whoever may read that Secret can then open etcd.
+                    type: boolean
+                  next:
+                    description: |-
+                      The CA that the annotation `etcd.database.coreos.com/new-ca` has asked for. It appears once
+                      the control-plane nodes have its key.
+                    nullable: true
+                    properties:
+                      certificate:
+                        description: The CA's certificate, in PEM format.
+                        type: string
+                      id:
+                        description: ID of the CA.
+                        type: string
+                      request:
+                        description: ID of the request for this CA.
+                        type: string
+                    required:
+                    - certificate
+                    - id
+                    - request
+                    type: object
                   trusted:
                     description: All trusted CAs.
                     items:

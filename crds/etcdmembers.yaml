@@ -130,6 +130,92 @@ spec:
                 required:
                 - clientEndpoint
                 type: object
+              caKeys:
+                description: |-
+                  The keys of etcd's CAs that this node keeps. Set only on the control-plane nodes of a pivoted
+                  cluster.
+                nullable: true
+                properties:
+                  generate:
+                    description: ID of a request to generate a new CA on this node.
+                    nullable: true
+                    type: string
+                  incoming:
+                    description: Keys that this node lacks, encrypted for its agent.
+                    items:
+                      description: A CA's key that only one agent can decrypt.
+                      properties:
+                        ciphertext:
+                          description: The key, encrypted with age, in hexadecimal.
+                          type: string
+                        request:
+                          description: The CA, and the agent that can decrypt its key.
+                          properties:
+                            ca:
+                              description: ID of the CA.
+                              type: string
+                            recipient:
+                              description: That agent's `status.agentRecipient`.
+                              type: string
+                          required:
+                          - ca
+                          - recipient
+                          type: object
+                      required:
+                      - ciphertext
+                      - request
+                      type: object
+                    type: array
+                  requests:
+                    description: Keys that other control-plane nodes lack, and that this node is to encrypt for them.
+                    items:
+                      description: A key that an agent lacks.
+                      properties:
+                        ca:
+                          description: ID of the CA.
+                          type: string
+                        recipient:
+                          description: That agent's `status.agentRecipient`.
+                          type: string
+                      required:
+                      - ca
+                      - recipient
+                      type: object
+                    type: array
+                  wanted:
+                    description: IDs of the CAs whose keys the node keeps. The first CA signs.
+                    items:
+                      type: string
+                    type: array
+                required:
+                - wanted
+                type: object
+              caRotation:
+                description: Set while `kubectl etcd rotate-ca` replaces the CA.
+                nullable: true
+                properties:
+                  prove:
+                    description: |-
+                      ID of the new CA, once the old one has been removed. The agent then tries a certificate of each
+                      on the node's ports.
+                    nullable: true
+                    type: string
+                  restart:
+                    description: Request to restart the node's API server. It stays until the next process is ready.
+                    nullable: true
+                    properties:
+                      others:
+                        description: URLs of the other API servers. The process is stopped only while all of them are ready.
+                        items:
+                          type: string
+                        type: array
+                      process:
+                        description: The process, as `status.caRotation.apiServer.process` names it. No other is stopped.
+                        type: string
+                    required:
+                    - process
+                    type: object
+                type: object
               certificates:
                 description: |-
                   The CA certificate, and the certificates that the controller signed for the requests in
@@ -999,7 +1085,7 @@ spec:
                 type: boolean
               agentRecipient:
                 description: |-
-                  Public key of age to which an identity for this agent is encrypted. It changes when the agent
+                  Public key of age to which a key for this agent is encrypted. It changes when the agent
                   restarts.
                 nullable: true
                 type: string
@@ -1164,6 +1250,109 @@ spec:
                     description: ID of the `spec.boot.tombstone` request that has been performed.
                     nullable: true
                     type: string
+                type: object
+              caKeys:
+                description: The keys of etcd's CAs on this node.
+                nullable: true
+                properties:
+                  generated:
+                    description: The CA that `spec.caKeys.generate` asks for.
+                    nullable: true
+                    properties:
+                      certificate:
+                        description: The CA's certificate, in PEM format.
+                        type: string
+                      id:
+                        description: ID of the CA.
+                        type: string
+                      request:
+                        description: ID of the request for this CA.
+                        type: string
+                    required:
+                    - certificate
+                    - id
+                    - request
+                    type: object
+                  held:
+                    default: []
+                    description: IDs of the CAs whose keys are on the node.
+                    items:
+                      type: string
+                    type: array
+                  outgoing:
+                    description: The keys that `spec.caKeys.requests` asks for.
+                    items:
+                      description: A CA's key that only one agent can decrypt.
+                      properties:
+                        ciphertext:
+                          description: The key, encrypted with age, in hexadecimal.
+                          type: string
+                        request:
+                          description: The CA, and the agent that can decrypt its key.
+                          properties:
+                            ca:
+                              description: ID of the CA.
+                              type: string
+                            recipient:
+                              description: That agent's `status.agentRecipient`.
+                              type: string
+                          required:
+                          - ca
+                          - recipient
+                          type: object
+                      required:
+                      - ciphertext
+                      - request
+                      type: object
+                    type: array
+                type: object
+              caRotation:
+                description: Results of `spec.caRotation`.
+                nullable: true
+                properties:
+                  apiServer:
+                    description: The API server that runs on this node.
+                    nullable: true
+                    properties:
+                      process:
+                        description: Identifies the process. The value changes with each restart and each reboot.
+                        type: string
+                      ready:
+                        default: false
+                        description: Whether it answers `/readyz` with success, or by refusing an anonymous request.
+                        type: boolean
+                      url:
+                        description: URL at which the other nodes reach it.
+                        type: string
+                    required:
+                    - process
+                    - url
+                    type: object
+                  message:
+                    description: Human-readable reason why the restart or the proof has failed. The agent tries again.
+                    type: string
+                  proof:
+                    description: Result of `spec.caRotation.prove`. Absent until each port has given the expected answers.
+                    nullable: true
+                    properties:
+                      accepted:
+                        description: ID of the CA whose certificate each port has accepted.
+                        type: string
+                      ports:
+                        description: The ports, each with its purpose and its address.
+                        items:
+                          type: string
+                        type: array
+                      refused:
+                        description: |-
+                          ID of the CA whose certificate each port has refused. Absent if the node has no valid
+                          certificate of an earlier CA to try.
+                        nullable: true
+                        type: string
+                    required:
+                    - accepted
+                    - ports
+                    type: object
                 type: object
               certificatesEnd:
                 description: |-
