@@ -113,6 +113,16 @@ pub(crate) fn agent_dir(paths: &Paths) -> PathBuf {
     paths.dir.join("agent")
 }
 
+/// The agent's copy of the member's manifest.
+pub(crate) fn manifest_copy(paths: &Paths) -> PathBuf {
+    agent_dir(paths).join("manifest.yaml")
+}
+
+/// The record of a forced rollout, which has the previous manifest.
+pub(crate) fn forced_rollout_file(paths: &Paths) -> PathBuf {
+    agent_dir(paths).join("trial.json")
+}
+
 /// The directory for the agent's files about boot etcd.
 pub(crate) fn boot_dir(paths: &Paths) -> PathBuf {
     paths.dir.join("boot")

@@ -22,7 +22,6 @@ mod context;
 mod error;
 pub mod host;
 mod key_backup;
-mod key_dirs;
 mod known_servers;
 mod kubeadm;
 mod member;
@@ -43,8 +42,8 @@ mod testing;
 
 pub use args::AgentArgs;
 pub use error::AgentError;
+pub use host::key_dirs::KeyDirs;
 pub use key_backup::{KeyReaderArgs, read_keys};
-pub use key_dirs::KeyDirs;
 pub use kubeadm::expiry::read_expiry;
 pub use kubeadm::rehearsal::{RehearsalArgs, rehearse};
 pub use past::{PastError, prepare_past};

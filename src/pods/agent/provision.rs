@@ -7,8 +7,8 @@ use etcd_operator_relay::status::Status;
 
 use crate::context::MemberContext;
 use crate::host::files;
+use crate::host::key_dirs::KeyDirs;
 use crate::host::static_pods::Priority;
-use crate::key_dirs::KeyDirs;
 use crate::member::certificates::{self, CaChange};
 use crate::member::keys::{self, KeySet};
 use crate::member::seat::{self, QuorumCheck};

@@ -23,9 +23,9 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::args::AgentArgs;
 use crate::context::MemberContext;
+use crate::host::key_dirs::KeyDirs;
 use crate::host::static_pods::{self, Access, OPERATOR_VOLUME, Priority};
 use crate::host::{binary, files, sockets};
-use crate::key_dirs::KeyDirs;
 use crate::member::keys::{self, KeySet};
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;

@@ -5,10 +5,10 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::key_dirs::KeyDirs;
 use super::static_pods::{self, Access, OPERATOR_VOLUME};
 use super::{files, kubeadm};
 use crate::args::AgentArgs;
-use crate::key_dirs::KeyDirs;
 use crate::problem::Problem;
 
 /// The label of helper pods, whose value is the cluster's name. Members have another label, so

@@ -10,6 +10,7 @@ pub(crate) mod file_cache;
 pub(crate) mod files;
 mod handshake;
 pub(crate) mod helper_pod;
+pub(crate) mod key_dirs;
 pub(crate) mod kubeadm;
 pub(crate) mod processes;
 pub(crate) mod sockets;

@@ -16,16 +16,13 @@ use etcd_operator_node::contract::{Paths, StaticPod};
 
 pub(crate) use self::template::Manifest;
 use self::template::{Inputs, digest, parse, render};
-use crate::args::{AgentArgs, agent_dir};
+use crate::args::{AgentArgs, agent_dir, manifest_copy};
 use crate::host::file_cache::FileCache;
 use crate::host::files;
+use crate::host::key_dirs::KeyDirs;
 use crate::host::static_pods::{self, Priority};
-use crate::key_dirs::KeyDirs;
 use crate::problem::{Problem, ProblemReason};
 use crate::validate::allow_image;
-
-/// The file name of the agent's copy of the manifest.
-const COPY: &str = "manifest.yaml";
 
 /// Whether the pod may be replaced, which restarts its etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -150,18 +147,13 @@ fn keep_existing(
 
 /// Writes the agent's copy and then the manifest. Returns whether the manifest changed.
 pub(super) fn write(args: &AgentArgs, cluster: &str, text: &str) -> Result<bool, Problem> {
-    let copy = copy_path(&args.paths(cluster));
+    let copy = manifest_copy(&args.paths(cluster));
     files::write_if_changed(&copy, text.as_bytes(), files::SECRET)?;
     files::write_if_changed(&path(args, cluster), text.as_bytes(), files::SECRET)
 }
 
 fn path(args: &AgentArgs, cluster: &str) -> PathBuf {
     args.static_pods().join(StaticPod::Member.file_name(cluster))
-}
-
-/// The agent's copy of the manifest.
-pub(crate) fn copy_path(paths: &Paths) -> PathBuf {
-    agent_dir(paths).join(COPY)
 }
 
 /// Fails if another file defines the member's pod too.
@@ -200,7 +192,7 @@ pub(crate) fn status(
 }
 
 fn saved_copy(args: &AgentArgs, cluster: &str) -> Result<Option<Manifest>, Problem> {
-    read_from(&copy_path(&args.paths(cluster)))
+    read_from(&manifest_copy(&args.paths(cluster)))
 }
 
 fn read_from(path: &Path) -> Result<Option<Manifest>, Problem> {

@@ -14,8 +14,9 @@ use etcd_operator_node::contract::{Order, Paths};
 use etcd_operator_types::url::strict_address;
 
 use super::manifest;
-use super::manifest::forced::{ForcedRollout, Step, file};
+use super::manifest::forced::{ForcedRollout, Step};
 use crate::agent::Agent;
+use crate::args::forced_rollout_file;
 use crate::host::{files, processes};
 use crate::problem::Problem;
 
@@ -58,7 +59,7 @@ pub(crate) async fn watch(agent: Arc<Agent>) {
 
 async fn poll(agent: &Agent, cluster: &str, timers: &mut Option<Timers>) -> Result<(), Problem> {
     let paths = agent.args.paths(cluster);
-    let file = file(&paths);
+    let file = forced_rollout_file(&paths);
     let Some(mut rollout) = files::read_json::<ForcedRollout>(&file)?
         .filter(|rollout| rollout.step != Step::RolledBack)
     else {
@@ -225,6 +226,6 @@ mod tests {
             dir: None,
         };
         record(&paths, &seat, &before, "").unwrap();
-        assert!(!file(&paths).exists());
+        assert!(!forced_rollout_file(&paths).exists());
     }
 }

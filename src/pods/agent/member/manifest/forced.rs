@@ -1,14 +1,12 @@
 //! The record of a forced rollout, from which the watchdog in `rollback` restores the previous
 //! manifest.
 
-use std::path::PathBuf;
-
 use etcd_operator_api::member::Seat;
 use etcd_operator_node::contract::Paths;
 use serde::{Deserialize, Serialize};
 
 use super::template::Manifest;
-use crate::args::agent_dir;
+use crate::args::forced_rollout_file;
 use crate::host::files;
 use crate::problem::Problem;
 
@@ -38,10 +36,6 @@ pub(crate) enum Step {
     RolledBack,
 }
 
-pub(crate) fn file(paths: &Paths) -> PathBuf {
-    agent_dir(paths).join("trial.json")
-}
-
 /// Records the manifest that a forced rollout is about to replace. A change of etcd's minor version
 /// is not recorded, because the previous version might no longer read the data.
 pub(crate) fn record(
@@ -65,12 +59,12 @@ pub(crate) fn record(
         new_digest: new_digest.to_owned(),
         step: Step::Watching,
     };
-    files::write_json(&file(paths), &rollout, files::SECRET)
+    files::write_json(&forced_rollout_file(paths), &rollout, files::SECRET)
 }
 
 /// The ID of the rollout request that the watchdog rolled back last.
 pub(crate) fn rolled_back_id(paths: &Paths) -> Result<Option<String>, Problem> {
-    Ok(files::read_json::<ForcedRollout>(&file(paths))?
+    Ok(files::read_json::<ForcedRollout>(&forced_rollout_file(paths))?
         .filter(|rollout| rollout.step != Step::Watching)
         .map(|rollout| rollout.id))
 }

@@ -82,7 +82,7 @@ fn the_manifest_is_written_once_and_restored_when_edited() {
     assert_eq!(std::fs::read_to_string(&file).unwrap(), first);
 
     // A different rendering of the same inputs is kept.
-    let copy = agent_dir(&args.paths("kube-etcd")).join(COPY);
+    let copy = manifest_copy(&args.paths("kube-etcd"));
     let older = first.replace(r#""timeoutSeconds": 10"#, r#""timeoutSeconds": 9"#);
     assert_ne!(older, first);
     std::fs::write(&copy, &older).unwrap();
@@ -94,7 +94,7 @@ fn the_manifest_is_written_once_and_restored_when_edited() {
 fn new_inputs_replace_a_running_pod_only_in_a_rollout() {
     let root = tempfile::tempdir().unwrap();
     let args = testing::node(root.path());
-    let (file, copy) = (path(&args, "kube-etcd"), agent_dir(&args.paths("kube-etcd")).join(COPY));
+    let (file, copy) = (path(&args, "kube-etcd"), manifest_copy(&args.paths("kube-etcd")));
     let mut seat = testing::member().spec.seat.unwrap();
     let apply = |seat: &Seat, running: Option<&str>, replace| {
         write_manifest(&args, "kube-etcd", seat, running, replace)

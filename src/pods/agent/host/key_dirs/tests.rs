@@ -4,7 +4,7 @@ use super::*;
 use crate::host::helper_pod;
 use crate::host::static_pods::Priority;
 use crate::member::keys::KeySet;
-use crate::member::manifest::Replace;
+use crate::member::manifest::{self, Replace};
 use crate::provision::{self, Inputs, Report};
 use crate::relay::Relay;
 use crate::testing;

@@ -16,10 +16,9 @@ use etcd_operator_node::files::sync_parent;
 use etcd_operator_types::names;
 use k8s_openapi::api::core::v1::PodSpec;
 
-use crate::args::AgentArgs;
-use crate::host::files;
-use crate::host::static_pods::{self, Access};
-use crate::member::manifest;
+use super::files;
+use super::static_pods::{self, Access};
+use crate::args::{AgentArgs, forced_rollout_file, manifest_copy};
 use crate::problem::Problem;
 
 /// kubeadm's directory. A node with its static pods elsewhere was set up by another installer.
@@ -119,7 +118,7 @@ impl<'a> KeyDirs<'a> {
         let paths = self.args.paths(self.cluster);
         let current = [StaticPod::Member, StaticPod::Relay]
             .map(|pod| self.args.static_pods().join(pod.file_name(self.cluster)));
-        let saved = [manifest::copy_path(&paths), manifest::forced::file(&paths)];
+        let saved = [manifest_copy(&paths), forced_rollout_file(&paths)];
         let mount = self.on_node().to_string_lossy().into_owned();
         for file in current.iter().chain(&saved) {
             let text = files::read(file)?;
