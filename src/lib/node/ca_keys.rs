@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use crate::files::{self, PathError, at};
 
 /// The operator's directory among kubeadm's keys. Only root may enter it.
-pub const ROOT: &str = "/etc/kubernetes/pki/etcd-operator";
+pub const ROOT: &str = etcd_operator_types::names::KEYS_ROOT;
 /// The directory of the CAs' keys.
 pub const DIR: &str = "/etc/kubernetes/pki/etcd-operator/ca";
 

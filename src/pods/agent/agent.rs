@@ -1,6 +1,6 @@
 //! The state that all parts of the agent share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcd_operator_backup::Identities;
@@ -8,7 +8,6 @@ use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
-use crate::ca_keys::Keys;
 use crate::host::Host;
 use crate::host::binary::BinaryHashes;
 
@@ -19,8 +18,8 @@ pub(crate) struct Agent {
     pub(crate) hashes: BinaryHashes,
     /// Decrypts the keys of backups and of CAs that are passed to this process.
     pub(crate) key: Identities,
-    /// The CAs' keys that were found intact. Parsing them in each reconcile would be too slow.
-    pub(crate) checked_ca_keys: Mutex<Keys>,
+    /// The CAs' keys that were found intact, by ID. Parsing them in each reconcile would be too slow.
+    pub(crate) checked_ca_keys: Mutex<BTreeMap<String, Vec<u8>>>,
     /// Serializes drains. A drain that is resumed at startup must not run beside the same one
     /// requested again through the API.
     pub(crate) drain_lock: tokio::sync::Mutex<()>,

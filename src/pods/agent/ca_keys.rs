@@ -23,9 +23,6 @@ use crate::provision::Report;
 /// cluster has a read-only mount at the directory's own path.
 const KUBEADM_DIR: &str = "/mnt/kubeadm-etcd-pki";
 
-/// Keys in PEM format, by the ID of their CA.
-pub(crate) type Keys = BTreeMap<String, Vec<u8>>;
-
 /// The mounted directories of keys.
 pub(crate) fn mounts(args: &AgentArgs) -> [PathBuf; 2] {
     [ROOT, KUBEADM_DIR].map(|dir| args.local_path(Path::new(dir)))
@@ -58,7 +55,8 @@ struct NodeKeys<'a> {
     context: &'a MemberContext,
     store: CaKeys,
     kubeadm_dir: PathBuf,
-    held: Keys,
+    /// Keys in PEM format, by the ID of their CA.
+    held: BTreeMap<String, Vec<u8>>,
 }
 
 impl<'a> NodeKeys<'a> {

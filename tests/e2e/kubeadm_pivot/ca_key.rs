@@ -38,7 +38,7 @@ pub fn assert_in_no_secret_or_backup(admin: &Admin, nodes: &[Node], keys: &[Stri
     let decoded = "{{range .items}}{{range .data}}{{base64decode .}}{{end}}{{end}}";
     let secrets =
         kubectl(fixture, &["get", "secrets", "-A", "-o", &format!("go-template={decoded}")]);
-    let name = format!("search-{}", space::revision(fixture));
+    let name = format!("search-{}", keys.len());
     admin.run_with_kubectl(&nodes[0], &format!("kubectl etcd backup {name}"));
     let dir = |node| fixture.bed.layout.disk(node, OPERATOR).join("backups").join(&name);
     let files = nodes.iter().flat_map(|node| dir(node).read_dir().into_iter().flatten());

@@ -103,6 +103,10 @@ async fn observe(session: &Session) -> Result<Observed, KubectlError> {
         }
         found => found?,
     };
+    // The controller takes kubeadm's members for foreign ones, so its advice would mislead.
+    if let Some(release) = cluster.spec.release() {
+        return Err(KubectlError::Releasing(release.done.clone()));
+    }
     // This may wait for a new leader and its first report, so everything is read after it.
     let report = Report::of(session, &cluster).await?;
     let leadership = report.leadership;
