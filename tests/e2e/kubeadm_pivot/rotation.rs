@@ -54,6 +54,8 @@ pub fn rotate_ca(admin: &Admin, nodes: &[Node]) {
         assert_continued_and_proved(&said, nodes);
     });
 
+    // The bed's own client of etcd needs a certificate of the new CA, like any other.
+    admin.fixture.bed.take_credentials_of_boot(&nodes[0]).unwrap();
     let new = Credentials::copy(admin, "after-rotate-ca", nodes);
     new.assert_no_key_is_shared_with(&old, nodes);
     new.assert_accepted(nodes);
