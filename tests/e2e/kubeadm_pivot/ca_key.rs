@@ -79,9 +79,9 @@ pub fn assert_new_controllers_end_an_alarm(admin: &Admin, nodes: &[Node]) {
         node,
         &format!(
             "cd /{OPERATOR}/pki
-             curl -fsS --cacert ca.crt --cert client.crt --key client.key {}/v3/maintenance/alarm \
-               -d '{{\"action\": \"ACTIVATE\", \"alarm\": \"NOSPACE\", \"memberID\": \"{member}\"}}'",
-            node.url(2379)
+             curl -fsS --cacert ca.crt --cert client.crt --key client.key \
+               https://127.0.0.1:2382/v3/maintenance/alarm \
+               -d '{{\"action\": \"ACTIVATE\", \"alarm\": \"NOSPACE\", \"memberID\": \"{member}\"}}'"
         ),
     );
     assert!(space::create(fixture, 0).unwrap_err().contains("database space exceeded"));
