@@ -71,7 +71,7 @@ fn a_backup_of_the_last_release_becomes_a_cluster_of_this_one() {
     let mut admin = Admin::with_blank_nodes("", 1, DEFAULT_ETCD);
     let lost = admin.fixture.bed.options().all();
     load_release(&admin, &lost[0]);
-    create_node_with_backup(&admin, &lost[0], &format!("--image {OLD_IMAGE}"));
+    create_node_with_backup(&admin, &lost[0], &format!("--image {OLD_IMAGE} --size 1"));
     let ca = ca_secret(&admin);
 
     let new = replace_machines(&mut admin);
