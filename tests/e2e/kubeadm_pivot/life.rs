@@ -21,9 +21,11 @@ fn a_cluster_pivots_grows_is_upgraded_and_replaces_its_first_node() {
 
 #[test]
 #[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.30; soak"]
-fn the_oldest_kubeadm_gets_three_members() {
+fn the_oldest_kubeadm_gets_three_members_and_takes_them_back() {
     let admin = Admin::with_blank_nodes("1.30", 3, DEFAULT_ETCD);
-    create_three_members(&admin, &admin.fixture.bed.options().all());
+    let nodes = admin.fixture.bed.options().all();
+    create_three_members(&admin, &nodes);
+    super::release::release(&admin, &nodes);
 }
 
 #[test]

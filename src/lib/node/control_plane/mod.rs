@@ -23,6 +23,14 @@ pub use stop::{StillRunning, end_processes};
 /// The kubelet's usual directory of static pod manifests.
 pub const STATIC_PODS: &str = "/etc/kubernetes/manifests";
 
+/// The file of this name in `dir` or below. The depth at which a dry run of kubeadm writes its files
+/// depends on kubeadm's version.
+#[must_use]
+pub fn find_file(dir: &Path, name: &str) -> Option<PathBuf> {
+    let file = Some(dir.join(name)).filter(|file| file.exists());
+    file.or_else(|| children(dir).iter().find_map(|entry| find_file(entry, name)))
+}
+
 /// The entries of a directory, in order. There are none if it cannot be read.
 #[must_use]
 pub fn children(dir: &Path) -> Vec<PathBuf> {

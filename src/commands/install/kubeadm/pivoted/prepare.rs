@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use etcd_operator_client::clock;
 use etcd_operator_node::ca_keys::CaKeys;
 use etcd_operator_node::contract::{Order, StaticPod};
-use etcd_operator_node::control_plane::children;
+use etcd_operator_node::control_plane::{children, find_file, manifests};
 use etcd_operator_node::kubeadm::documents::{INIT, set, text};
 use etcd_operator_node::kubeadm::{MANIFEST, Manifest, decode_yaml};
 use etcd_operator_node::{boot, files};
@@ -154,9 +154,7 @@ async fn run_phases(node: &Node, init: &Value, config: &Value, work: &Path) -> R
     run_phase(&["etcd", "local", "--dry-run"], init, config, work).await?;
 
     let read = |file: PathBuf| fs::read(&file).map_err(files::at(&file)).map_err(describe);
-    // Some versions of kubeadm create a subdirectory for a dry run.
-    let mut written = children(work).into_iter().map(|dir| dir.join(MANIFEST));
-    let written = written.find(|file| file.exists()).unwrap_or_else(|| work.join(MANIFEST));
+    let written = find_file(work, MANIFEST).ok_or("kubeadm's dry run has written no etcd.yaml")?;
     let mut pod = decode_yaml(&read(written)?).map_err(describe)?;
     if let Some(Value::Object(annotations)) = pod.pointer_mut("/metadata/annotations") {
         annotations.insert(RELEASED_AT.into(), json!(clock::now().to_string()));
@@ -214,6 +212,15 @@ fn check_manifest(node: &Node, order: &Order, content: &[u8]) -> Result {
     }
     check_flags(&manifest)?;
     let file = node.api_server_manifest();
+    let copies =
+        manifests::copies(&file, "kube-apiserver", |_, text| text.contains("--etcd-servers"));
+    if let Some(copy) = copies.map_err(describe)?.first() {
+        return Err(format!(
+            "{} is a second manifest of the API server; the kubelet may run that one, which needs \
+             the relay; move it out of that directory",
+            copy.display()
+        ));
+    }
     let current = fs::read(&file).map_err(files::at(&file)).map_err(describe)?;
     let edited = api_server::without_relay(&current, &member, &node.own_dirs());
     edited.map(drop).map_err(|why| format!("{}: {why}", file.display()))

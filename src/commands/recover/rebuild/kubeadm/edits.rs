@@ -9,10 +9,11 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use etcd_operator_backup::keys::{Bundle, Component, Flag};
 use etcd_operator_etcd::yaml;
+use etcd_operator_node::control_plane::find_file;
 use etcd_operator_node::kubeadm::Arguments;
 use serde_json::{Value, json};
 
@@ -181,15 +182,6 @@ fn rendered_pod(dir: &Path, component: &str) -> Result<Value> {
     let file = find_file(dir, &format!("{component}.yaml"))
         .ok_or_else(|| failed(format!("kubeadm's configuration yields no pod for {component}")))?;
     yaml::decode(&std::fs::read(&file).map_err(at(&file))?).map_err(at(&file))
-}
-
-/// The depth at which a dry run writes its files depends on kubeadm's version.
-fn find_file(dir: &Path, name: &str) -> Option<PathBuf> {
-    let file = dir.join(name);
-    if file.exists() {
-        return Some(file);
-    }
-    std::fs::read_dir(dir).ok()?.flatten().find_map(|entry| find_file(&entry.path(), name))
 }
 
 fn etcd_settings(command: &[String]) -> Vec<Flag> {

@@ -62,6 +62,8 @@ fn a_pod_that_is_not_the_running_member_is_refused() {
     {
         assert!(check(from, to).unwrap_err().contains("correct etcd.local"), "{to}");
     }
+    fs::copy(node.api_server_manifest(), node.static_pods.join("kube-apiserver.yaml.bak")).unwrap();
+    assert!(check("", "").unwrap_err().contains("yaml.bak is a second manifest"));
 }
 
 #[test]
