@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcd_operator_backup::Identities;
+use etcd_operator_types::names::KEYS_ROOT;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
-use crate::host::Host;
 use crate::host::binary::BinaryHashes;
+use crate::host::{Host, mounts};
 
 /// One running agent.
 pub(crate) struct Agent {
@@ -20,6 +21,8 @@ pub(crate) struct Agent {
     pub(crate) key: Identities,
     /// The CAs' keys that were found intact, by ID. Parsing them in each reconcile would be too slow.
     pub(crate) checked_ca_keys: Mutex<BTreeMap<String, Vec<u8>>>,
+    /// Where the directory of the keys was on the node when this agent started.
+    pub(crate) keys_source: Option<String>,
     /// Serializes drains. A drain that is resumed at startup must not run beside the same one
     /// requested again through the API.
     pub(crate) drain_lock: tokio::sync::Mutex<()>,
@@ -35,6 +38,7 @@ impl Agent {
     pub(crate) fn new(args: AgentArgs, host: Arc<dyn Host>) -> Arc<Self> {
         let hashes = BinaryHashes::new(args.keeper_binary.clone());
         Arc::new(Self {
+            keys_source: mounts::source(&args.proc, KEYS_ROOT),
             args,
             host,
             hashes,

@@ -21,7 +21,7 @@ pub enum AgentError {
     /// The signal handlers cannot be installed.
     #[error("cannot wait for signals: {0}")]
     Signals(#[from] std::io::Error),
-    /// A mounted directory was deleted on the node. Only a new container sees its replacement.
-    #[error("{} was deleted or re-created; restart the container", .0.display())]
+    /// A mounted directory was deleted or moved on the node. Only a new container sees its replacement.
+    #[error("{} was deleted or moved; restart the container", .0.display())]
     DirectoryDeleted(PathBuf),
 }

@@ -8,12 +8,13 @@ mod routes;
 
 use std::net::SocketAddr;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, Role};
 use etcd_operator_client::clock;
+use etcd_operator_types::names::KEYS_ROOT;
 use kube::ResourceExt as _;
 use tokio::sync::Notify;
 
@@ -211,19 +212,24 @@ impl Reconciler {
     }
 }
 
-/// Fails if a mounted directory was deleted on the node.
-pub(crate) fn check_mounts(args: &AgentArgs) -> Result<(), AgentError> {
+/// Fails if a mounted directory was deleted on the node, or if that of the keys was moved away. The
+/// agent would then write new keys where the next API server does not find them.
+pub(crate) fn check_mounts(agent: &Agent) -> Result<(), AgentError> {
+    let args = &agent.args;
     let mounts = [&args.static_pod_path, &args.data_root, &args.operator_root];
     let adopted = host::kubeadm::adopted_data(args);
     let of_keys = ca_keys::mounts(args);
     let mut mounts = mounts.into_iter().chain(&adopted).chain(&of_keys);
-    let Some(path) = mounts.find(|path| is_deleted(path)) else { return Ok(()) };
+    let deleted = mounts.find(|path| is_deleted(path)).map(PathBuf::as_path);
+    let keys_source = host::mounts::source(&args.proc, KEYS_ROOT);
+    let is_moved = keys_source.is_some() && keys_source != agent.keys_source;
+    let Some(path) = deleted.or(is_moved.then_some(Path::new(KEYS_ROOT))) else { return Ok(()) };
     tracing::error!(
         path = %path.display(),
-        "the directory was deleted or re-created, and this container still mounts the old one; \
+        "the directory was deleted or moved, and this container still mounts the old one; \
          exiting so that the kubelet mounts the new one"
     );
-    Err(AgentError::DirectoryDeleted(path.clone()))
+    Err(AgentError::DirectoryDeleted(path.to_owned()))
 }
 
 /// Whether a directory was deleted, and is reachable only through a mount or an open handle.

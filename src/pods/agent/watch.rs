@@ -193,7 +193,7 @@ async fn reconcile_loop(
         let is_connected = *connection.borrow_and_update() == Connection::Established;
         keeper_state.mark_seen(&agent, &member.spec);
         if is_connected {
-            if let Err(error) = check_mounts(&agent.args) {
+            if let Err(error) = check_mounts(&agent) {
                 // The receiver is gone only if the agent is stopping anyway.
                 let _ = fatal.send(error);
                 return;

@@ -222,3 +222,20 @@ async fn a_stale_object_does_not_undo_the_measurement_of_leftover_data() {
     assert_eq!(reconciler.reconcile(&stale).await.leftover_gib, 0);
     assert_eq!(reconciler.reconcile(&stale).await.leftover_gib, 0, "the writes would never end");
 }
+
+#[test]
+fn the_agent_ends_once_its_directory_of_keys_is_renamed_on_the_node() {
+    let proc = tempfile::tempdir().unwrap();
+    std::fs::create_dir(proc.path().join("self")).unwrap();
+    let mount_from = |pki: &str| {
+        let line =
+            format!("9 8 8:1 /etc/kubernetes/{pki}/etcd-operator {KEYS_ROOT} rw - ext4 /d rw");
+        std::fs::write(proc.path().join("self/mountinfo"), line).unwrap();
+    };
+    mount_from("pki");
+    let args = AgentArgs { proc: proc.path().into(), ..AgentArgs::default() };
+    let agent = Agent::new(args, Arc::new(crate::host::Linux));
+    assert!(check_mounts(&agent).is_ok());
+    mount_from("pki.old");
+    assert!(check_mounts(&agent).unwrap_err().to_string().contains("deleted or moved"));
+}
