@@ -94,10 +94,10 @@ Each takes a list of the root context and the object.
   "data" $values.paths.dataRoot
   "boot-data" $values.paths.bootData -}}
 {{- range $pod.volumes -}}
-  {{- $_ := set .hostPath "path" (get $paths .name) -}}
+  {{- $_ := set .hostPath "path" (get $paths .name | default .hostPath.path) -}}
 {{- end -}}
 {{- range $container.volumeMounts -}}
-  {{- $_ := set . "mountPath" (get $paths .name) -}}
+  {{- $_ := set . "mountPath" (get $paths .name | default .mountPath) -}}
 {{- end -}}
 {{- /* With --reuse-values, a release of an earlier chart has no value `kubeadm`. */ -}}
 {{- if ($values.kubeadm).enabled -}}
