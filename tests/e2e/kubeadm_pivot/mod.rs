@@ -14,4 +14,5 @@ mod replaced;
 mod rotation;
 mod round_trip;
 mod two_interfaces;
+mod upgraded;
 mod worker;

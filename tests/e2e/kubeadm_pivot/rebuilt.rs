@@ -23,7 +23,7 @@ use crate::support::space;
 const VALUES: [&str; 2] = ["in-the-first-snapshot", "in-the-recorded-changes"];
 const KEY_FILE: &str = "etcd-backup.key";
 /// The last release's image, under a version that is older than this one.
-const OLD_IMAGE: &str = "localhost/etcd-operator:v0.0.0";
+pub const OLD_IMAGE: &str = "localhost/etcd-operator:v0.0.0";
 
 #[test]
 #[ignore = "needs a test bed, an object store and zstd; core soak"]
@@ -115,7 +115,7 @@ fn without_the_key_of_etcds_ca_the_rebuilt_cluster_has_a_new_one() {
 }
 
 /// Makes `etcd-operator` on the nodes the last release, and gives this node its image.
-fn load_release(admin: &Admin, node: &Node) {
+pub fn load_release(admin: &Admin, node: &Node) {
     admin.fixture.bed.load_release().unwrap();
     admin.run(node, &format!("ctr -n k8s.io images tag {OPERATOR_IMAGE} {OLD_IMAGE}"));
 }

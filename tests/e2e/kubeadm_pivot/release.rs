@@ -71,7 +71,7 @@ fn member_ids(fixture: &Fixture, node: &Node) -> Vec<u64> {
 }
 
 /// Nothing of the operator's runs, and only its backups are left.
-fn assert_stock(admin: &Admin, nodes: &[Node]) {
+pub fn assert_stock(admin: &Admin, nodes: &[Node]) {
     let fixture = &admin.fixture;
     assert_eq!(fixture.members(), Vec::from_iter(nodes.iter().map(|node| node.name.clone())));
     for node in nodes {
