@@ -101,6 +101,15 @@ impl Admin {
         self.commands(FIRST_NODE).try_into().unwrap()
     }
 
+    /// Runs the commands that come before `pivot`. Returns the output of `kubeadm init`.
+    pub fn boot_and_init(&self, first_node: &Node) -> String {
+        let [boot, init, _pivot] = self.first_commands();
+        self.run(first_node, &boot);
+        let initialized = self.run(first_node, &init);
+        self.fixture.bed.take_credentials_of_boot(first_node).unwrap();
+        initialized
+    }
+
     /// Pivots under the client's workload. Returns the two commands that were printed for the other nodes.
     pub fn create_first_node(&self, first: &Node) -> [String; 2] {
         let [boot, init, pivot] = self.first_commands();

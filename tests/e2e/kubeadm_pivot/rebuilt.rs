@@ -124,10 +124,8 @@ pub fn load_release(admin: &Admin, node: &Node) {
 /// backup and its identity to the shared folder.
 fn create_node_with_backup(admin: &Admin, node: &Node, image_flag: &str) {
     let fixture = &admin.fixture;
-    let [boot, init, mut pivot] = admin.first_commands();
-    admin.run(node, &boot);
-    admin.run(node, &init);
-    fixture.bed.take_credentials_of_boot(node).unwrap();
+    admin.boot_and_init(node);
+    let [.., mut pivot] = admin.first_commands();
     if !image_flag.is_empty() {
         pivot = format!("etcd-operator pivot {image_flag}");
     }
@@ -172,10 +170,8 @@ fn ca_secret(admin: &Admin) -> (String, String) {
 
 /// The README's commands. Other scenarios check that no client notices them.
 fn create_cluster(admin: &Admin, nodes: &[Node]) {
-    let [boot, init, pivot] = admin.first_commands();
-    admin.run(&nodes[0], &boot);
-    let initialized = admin.run(&nodes[0], &init);
-    admin.fixture.bed.take_credentials_of_boot(&nodes[0]).unwrap();
+    let initialized = admin.boot_and_init(&nodes[0]);
+    let [.., pivot] = admin.first_commands();
     let pivoted = admin.run(&nodes[0], &pivot);
     grow(admin, nodes, [&pivoted, &initialized]);
 }

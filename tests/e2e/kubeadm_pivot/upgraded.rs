@@ -24,13 +24,14 @@ fn one_node_gets_the_key_then_a_new_ca_and_returns_to_kubeadm() {
 
 fn upgrade_rotate_and_release(size: u8) {
     let admin = Admin::with_blank_nodes("", size, DEFAULT_ETCD);
-    let (fixture, nodes) = (&admin.fixture, admin.fixture.bed.options().all());
+    let fixture = &admin.fixture;
+    let nodes = fixture.bed.options().all();
     create_with_last_release(&admin, &nodes);
     create_marker(fixture, "before");
 
-    let members =
+    let etcd_pids =
         || Vec::from_iter(nodes.iter().map(|node| faults::find(node, Process::Etcd).unwrap()));
-    let before = members();
+    let pids_before_upgrade = etcd_pids();
     fixture.bed.load_operator().unwrap();
     admin.run_with_kubectl(&nodes[0], &format!("etcd-operator install --image {IMAGE}"));
     let old_key = ca_key::until_nodes_have_key(&admin, &nodes);
@@ -40,12 +41,13 @@ fn upgrade_rotate_and_release(size: u8) {
         let (code, screen) = admin.attempt(&nodes[0], status);
         code == 0 && screen.contains("kubectl etcd rotate-ca")
     });
-    assert_eq!(members(), before, "the upgrade has restarted etcd");
+    assert_eq!(etcd_pids(), pids_before_upgrade, "the upgrade has restarted etcd");
 
     admin.run_with_kubectl(&nodes[0], "kubectl etcd rotate-ca --yes --allow-pause --timeout 15m");
     assert_ne!(ca_key::until_nodes_have_key(&admin, &nodes), old_key);
-    let key = get(fixture, "secret", "etcd-ca")["data"]["tls.key"].take();
-    assert_eq!(key.as_str().unwrap_or_default(), "");
+    let key_in_secret = get(fixture, "secret", "etcd-ca")["data"]["tls.key"].take();
+    assert_eq!(key_in_secret.as_str().unwrap_or_default(), "");
+    // The bed's own client of etcd needs a certificate of the new CA.
     fixture.bed.take_credentials_of_boot(&nodes[0]).unwrap();
 
     admin.status_without_warning(&nodes[0]);
@@ -58,13 +60,12 @@ fn upgrade_rotate_and_release(size: u8) {
 }
 
 fn create_with_last_release(admin: &Admin, nodes: &[Node]) {
-    let (fixture, first) = (&admin.fixture, &nodes[0]);
+    let fixture = &admin.fixture;
+    let first_node = &nodes[0];
     nodes.iter().for_each(|node| load_release(admin, node));
-    let [boot, init, _] = admin.first_commands();
-    admin.run(first, &boot);
-    let initialized = admin.run(first, &init);
-    fixture.bed.take_credentials_of_boot(first).unwrap();
-    let pivoted = admin.run(first, &format!("etcd-operator pivot --image {OLD_IMAGE} --size 1"));
+    let initialized = admin.boot_and_init(first_node);
+    let pivoted =
+        admin.run(first_node, &format!("etcd-operator pivot --image {OLD_IMAGE} --size 1"));
     let commands = [line_with(&pivoted, "etcd-operator boot --join"), join_command(&initialized)];
     nodes[1..].iter().for_each(|node| admin.join(node, &commands));
     let replicas = format!("--replicas={}", nodes.len());
