@@ -3,6 +3,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use etcd_operator_plan::HoldReason;
+use etcd_operator_plan::rollout::release;
+use etcd_operator_types::names::OVERRULE;
 use kube::{Client, ResourceExt as _};
 use serde_json::Value;
 
@@ -11,7 +14,7 @@ use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
 use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot};
 use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
-use super::objects::{items, text};
+use super::objects::{items, name, text};
 use super::paths::NodePath;
 use super::retry::retried;
 
@@ -43,6 +46,7 @@ pub(crate) fn failures(desired: &Desired, installed: &Installed) -> Vec<String> 
     let paths = NodePath::ALL.into_iter().filter_map(|which| path(which, desired, installed));
     let single = [
         owner(installed),
+        skipped_release(installed),
         nodes(installed),
         pod_security(installed),
         names(desired, installed),
@@ -117,6 +121,23 @@ fn owner(installed: &Installed) -> Option<String> {
     }
     let release = installed.helm_release()?;
     Some(format!("Helm release {release} manages this installation; use helm upgrade"))
+}
+
+/// The controller makes the same check, because Helm and kustomize bypass this one.
+fn skipped_release(installed: &Installed) -> Option<String> {
+    let is_allowed = |cluster: &Value| {
+        let annotations = cluster.pointer("/metadata/annotations");
+        let overruled = annotations.and_then(|all| all.get(OVERRULE)?.as_str()?.parse().ok());
+        overruled == Some(HoldReason::ReleaseSkipped)
+    };
+    let checked = installed.own_clusters().filter(|cluster| !is_allowed(cluster));
+    let checked: Vec<&str> = checked.map(name).collect();
+    installed.members.iter().find_map(|member| {
+        let cluster = text(member, "/spec/clusterName").filter(|own| checked.contains(own))?;
+        let running = release::too_old(text(member, "/status/keeper/version")?)?;
+        let why = release::explain(text(member, "/spec/nodeName")?, running);
+        Some(format!("in EtcdCluster {cluster}, {why}"))
+    })
 }
 
 fn nodes(installed: &Installed) -> Option<String> {

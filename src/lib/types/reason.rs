@@ -64,6 +64,8 @@ pub enum HoldReason {
     RollOutFailed,
     /// A keeper's in-place upgrade failed.
     KeeperHandOverFailed,
+    /// A keeper is older than the release before the controller's.
+    ReleaseSkipped,
     /// The etcd of a kubeadm node cannot be adopted as it is.
     AdoptionRefused,
     /// An adoption or a release was undone, because etcd did not become ready.

@@ -1,6 +1,6 @@
 //! The README's cluster gets its off-site backup with one command, and loses all machines. The steps
 //! that the commands print bring the cluster back. They also do that for one node, from a backup of the
-//! last release, and from keys that lack etcd's CA.
+//! last release that claims to be of the first, and from keys that lack etcd's CA.
 
 use std::fs;
 use std::path::Path;
@@ -73,12 +73,14 @@ fn a_backup_of_the_last_release_becomes_a_cluster_of_this_one() {
     load_release(&admin, &lost[0]);
     create_node_with_backup(&admin, &lost[0], &format!("--image {OLD_IMAGE} --size 1"));
     let ca = ca_secret(&admin);
+    let moment = report_old_keeper(&admin, &lost[0]);
+    copy_backup(&admin, &lost[0]);
 
     let new = replace_machines(&mut admin);
     // As with a registry, the backup's pods can start before `pivot` upgrades them.
     load_release(&admin, &new[0]);
     admin.fixture.bed.load_operator().unwrap();
-    let steps = rebuild_from_copy(&admin, &new[0], "");
+    let steps = rebuild_from_copy(&admin, &new[0], &format!("--to {moment}"));
     assert!(!steps.contains(OLD_IMAGE), "{steps}");
     follow_steps_of_rebuild(&admin, &steps, &lost, &new);
 
@@ -120,8 +122,17 @@ pub fn load_release(admin: &Admin, node: &Node) {
     admin.run(node, &format!("ctr -n k8s.io images tag {OPERATOR_IMAGE} {OLD_IMAGE}"));
 }
 
-/// Pivots with saved keys, and with this flag in place of the page's image. Copies the node's default
-/// backup and its identity to the shared folder.
+/// Makes the node's keeper look like one from which no running cluster may be upgraded. Returns the
+/// revision of that report, because the agent corrects it.
+fn report_old_keeper(admin: &Admin, node: &Node) -> String {
+    let member = format!("etcdmember/kube-etcd-{}", node.name);
+    let patch = r#"--patch={"status": {"keeper": {"version": "0.1.0"}}}"#;
+    let revision = "--output=jsonpath={.metadata.resourceVersion}";
+    let flags = ["--subresource=status", "--type=merge", patch, revision];
+    kubectl(&admin.fixture, &[&["patch", "-n", "kube-system", &member], &flags[..]].concat())
+}
+
+/// Pivots with saved keys, and with this flag in place of the page's image. Then copies the backup.
 fn create_node_with_backup(admin: &Admin, node: &Node, image_flag: &str) {
     let fixture = &admin.fixture;
     admin.boot_and_init(node);
@@ -132,7 +143,12 @@ fn create_node_with_backup(admin: &Admin, node: &Node, image_flag: &str) {
     admin.run(node, &format!("{pivot} --backup-keys --recipient {RECIPIENT}"));
     until_keys_are_saved(fixture, "default");
     create_marker(fixture, "before-the-loss");
+    copy_backup(admin, node);
+}
 
+/// Copies the node's default backup and its identity to the shared folder.
+fn copy_backup(admin: &Admin, node: &Node) {
+    let fixture = &admin.fixture;
     let revision = space::revision(fixture);
     let on_node = fixture.bed.layout.disk(node, OPERATOR).join("backups/default");
     let copy = fixture.bed.layout.shared().join("backup");

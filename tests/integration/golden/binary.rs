@@ -1,20 +1,14 @@
 //! Runs the operator's binary, where needed against a stub of the Kubernetes API.
 
-use std::path::PathBuf;
 use std::process::{Child, Command};
 
 use axum::http::{StatusCode, Uri};
 use serde_json::{Value, json};
 
-/// Today's binary, or the one that `GOLDEN_BINARY` names.
-pub fn path() -> PathBuf {
-    std::env::var_os("GOLDEN_BINARY").unwrap_or_else(|| crate::operator_path().into()).into()
-}
-
 /// The binary with space-separated arguments. The environment is empty, so that no kubeconfig,
 /// proxy or setting leaks in.
 pub fn command(args: &str) -> Command {
-    let mut command = Command::new(path());
+    let mut command = Command::new(crate::operator_path());
     command.env_clear().args(args.split_whitespace());
     command
 }

@@ -1,18 +1,9 @@
-//! Commands, flags and settings of `etcd-operator`, `kubectl etcd` and `bed`. Help texts are free
-//! to change.
+//! Commands, flags and settings of `etcd-operator` and `kubectl etcd`. Help texts are free to change.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _};
 use etcd_operator::cli::Cli;
-use etcd_operator_bed::{Layout, NodeStatus, Options, State, Status};
 
 use super::facts::{Facts, released};
-use super::{binary, read};
-
-// The bed's command line belongs to its binary, which tests of this package can neither link nor
-// locate.
-#[allow(dead_code, reason = "only the definition of the arguments is used")]
-#[path = "../../bed/src/cli.rs"]
-mod bed;
 
 #[test]
 fn commands_flags_and_settings() {
@@ -41,7 +32,7 @@ fn commands_flags_and_settings() {
 fn the_plugin_has_the_commands_of_ctl() {
     let dir = tempfile::tempdir().unwrap();
     let plugin = dir.path().join("kubectl-etcd");
-    std::os::unix::fs::symlink(binary::path(), &plugin).unwrap();
+    std::os::unix::fs::symlink(crate::operator_path(), &plugin).unwrap();
     let facts = released("cli");
     let below_ctl = facts.iter().filter_map(|fact| fact.strip_prefix("etcd-operator ctl "));
     let verbs: Vec<_> = below_ctl
@@ -52,40 +43,6 @@ fn the_plugin_has_the_commands_of_ctl() {
         let output = std::process::Command::new(&plugin).args([verb, "--help"]).output().unwrap();
         assert!(output.status.success(), "kubectl etcd {verb}: {output:?}");
     }
-}
-
-#[test]
-fn bed_verbs_and_json() {
-    let mut facts = facts_of(bed::Arguments::command());
-    for process in
-        "etcd boot-etcd keeper relay agent controller kube-apiserver kubelet kube-proxy containerd"
-            .split(' ')
-    {
-        if bed::Arguments::command().try_get_matches_from(["bed", "kill", "cp1", process]).is_ok() {
-            facts.add(format!("accepts kill cp1 {process}"));
-        }
-    }
-    let dir = tempfile::tempdir().unwrap();
-    State { options: Options::default(), handed_over: false }
-        .save(&Layout::find(Some(dir.path())).unwrap())
-        .unwrap();
-    facts.add_shape(
-        "bed.json ",
-        &serde_json::from_str(&read(&dir.path().join("bed.json"))).unwrap(),
-        &["version"],
-    );
-    let text = String::new;
-    let node =
-        NodeStatus { name: text(), ip: text(), on: true, ready: Some(true), faults: vec![text()] };
-    let status = Status {
-        api_ready: true,
-        api_servers: vec![text()],
-        handed_over: true,
-        boot_node: text(),
-        nodes: vec![node],
-    };
-    facts.add_shape("bed status -o json ", &serde_json::to_value(status).unwrap(), &[]);
-    facts.assert_compatible("bed");
 }
 
 fn facts_of(mut command: Command) -> Facts {
@@ -116,10 +73,7 @@ fn add_command(facts: &mut Facts, path: &str, command: &Command) {
     for subcommand in command.get_subcommands().filter(|subcommand| subcommand.get_name() != "help")
     {
         for name in [subcommand.get_name()].into_iter().chain(subcommand.get_all_aliases()) {
-            // The bed's hidden verbs are how it calls itself.
-            if !(path == "bed" && subcommand.is_hide_set()) {
-                add_command(facts, &format!("{path} {name}"), subcommand);
-            }
+            add_command(facts, &format!("{path} {name}"), subcommand);
         }
     }
 }

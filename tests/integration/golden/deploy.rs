@@ -1,4 +1,4 @@
-//! What users apply and run from a checkout: manifests, alerts and make targets.
+//! What users apply from a checkout: manifests, the chart's values and alerts.
 
 use std::path::Path;
 
@@ -41,20 +41,6 @@ fn alerts() {
         serde_json::from_str(&read(&repository("deploy/monitoring/dashboard.json"))).unwrap();
     facts.add(format!("dashboard uid {}", dashboard["uid"]));
     facts.assert_compatible("alerts");
-}
-
-#[test]
-fn make_targets() {
-    let mut facts = Facts::default();
-    for line in
-        read(&repository("Makefile")).lines().filter(|line| line.starts_with(char::is_lowercase))
-    {
-        let Some((targets, rest)) = line.split_once(':') else { continue };
-        if !targets.contains('=') && !rest.starts_with('=') {
-            targets.split_whitespace().for_each(|target| facts.add(format!("make {target}")));
-        }
-    }
-    facts.assert_compatible("make");
 }
 
 /// A file of manifests, or a directory with a kustomization.

@@ -114,6 +114,47 @@ fn the_released_kustomization_is_upgraded_with_its_edits() {
     assert!(cluster.install("").ok().contains("no changes"));
 }
 
+/// A backup stores the operator's objects, so a recovery can bring back those of the first release.
+#[test]
+#[ignore = "needs etcd, Kubernetes and Git; soak"]
+fn a_skipped_release_is_refused_but_the_operator_of_an_old_backup_can_be_upgraded() {
+    let cluster = Cluster::up();
+    let ns = "kube-system";
+    let first_release = format!(
+        "git -C '{ROOT}' archive 90f1caf deploy crds | tar -x
+        kubectl -n {ns} create secret tls etcd-ca --cert=ca.crt --key=ca.key
+        kubectl apply -k deploy"
+    );
+    cluster.run(&first_release).ok();
+    cluster.pretend_pivot(ns, "kube-etcd", "etcd-ca");
+    let report_keeper = |version: &str| {
+        cluster.set_status(ns, "etcdmember/member-cp1", &json!({"keeper": {"version": version}}));
+    };
+    let upgrade = format!("--image {IMAGE}");
+
+    // A node whose keeper has survived the recovery needs no consent.
+    report_keeper(env!("CARGO_PKG_VERSION"));
+    cluster.install(&format!("{upgrade} --dry-run")).ok();
+
+    report_keeper("0.1.0");
+    let before = cluster.versions();
+    let consent = "etcd.database.coreos.com/overrule=ReleaseSkipped";
+    let refusal = ["on cp1 has release 0.1", "each release in turn, beginning with 0.2", consent];
+    cluster.install(&upgrade).fails(3, &refusal);
+    cluster.run(&format!("etcd-operator pivot {upgrade} --timeout 10")).fails(6, &refusal);
+    assert_eq!(cluster.versions(), before);
+
+    cluster.run(&format!("kubectl -n {ns} annotate etcd kube-etcd {consent}")).ok();
+    cluster.install(&upgrade).ok();
+    for workload in [CONTROLLER, AGENT] {
+        let pod = &cluster.get(ns, workload)["spec"]["template"]["spec"];
+        assert_eq!(pod["containers"][0]["image"], IMAGE);
+    }
+    let crd = cluster.get(ns, "crd/etcdmembers.etcd.database.coreos.com");
+    let status = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
+    assert!(status["properties"]["relay"].is_object(), "the first release had no relays");
+}
+
 #[test]
 #[ignore = "needs etcd and Kubernetes; soak"]
 fn edits_that_would_be_misread_are_refused() {

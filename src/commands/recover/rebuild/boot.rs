@@ -12,6 +12,7 @@ use etcd_operator_etcd::yaml;
 use etcd_operator_node::boot;
 use etcd_operator_node::contract::API_SERVER_PKI;
 use etcd_operator_node::kubeadm::documents::{CLUSTER, INIT, set};
+use etcd_operator_plan::rollout::release;
 use etcd_operator_types::url;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -29,6 +30,8 @@ use super::old_machines::OldApi;
 use super::plan::{Outcome, Plan, Report};
 use super::source::Unpacked;
 use super::stored;
+
+const KEEPER_VERSION: &str = "/status/keeper/version";
 
 /// The data that a rebuild has written for boot etcd.
 pub struct PreparedBoot {
@@ -114,6 +117,13 @@ pub(super) fn plan(
     for (key, mut backup) in edited_backups {
         end_backoff(&mut backup);
         member.edits.puts.insert(key, backup.to_string().into());
+    }
+    for (key, mut etcd_member) in objects.custom("etcdmembers")? {
+        // That keeper was lost with its machine, so it must not make `install` refuse the upgrade.
+        if release::too_old(text(&etcd_member, KEEPER_VERSION)).is_some() {
+            set(&mut etcd_member, KEEPER_VERSION, json!(""));
+            member.edits.puts.insert(key, etcd_member.to_string().into());
+        }
     }
     next_steps.push(choice.note.clone());
     let mut report = Report { next_steps, ..Report::new(Outcome::Prepared, data) };

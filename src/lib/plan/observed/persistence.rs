@@ -30,6 +30,7 @@ impl Persistence {
             | HoldReason::DatabaseFull
             | HoldReason::RollOutFailed
             | HoldReason::KeeperHandOverFailed
+            | HoldReason::ReleaseSkipped
             | HoldReason::AdoptionFailed
             | HoldReason::PauseTooLong
             | HoldReason::AddressChanged

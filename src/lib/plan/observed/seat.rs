@@ -1,6 +1,6 @@
 //! What is known about a seat and its keeper.
 
-use etcd_operator_types::{KeeperReason, MemberId, NodeName, Timestamp};
+use etcd_operator_types::{KeeperReason, MemberId, MinorVersion, NodeName, Timestamp};
 
 /// An EtcdMember with the role Member.
 ///
@@ -147,6 +147,8 @@ pub enum KeeperBinary {
     Current,
     /// It differs, and the agent offers the controller's.
     Outdated,
+    /// It is outdated, but an upgrade from its release would skip another.
+    TooOld(MinorVersion),
     /// The upgrade was requested, and has not started.
     Ordered,
     /// The upgrade is in progress.

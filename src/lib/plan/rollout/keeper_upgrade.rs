@@ -4,6 +4,7 @@
 //! a voluntary step, taken only while nothing else is wrong or in progress. It is taken at size 1
 //! too, or that keeper would never be upgraded.
 
+use super::release;
 use crate::base::quorum::is_healthy;
 use crate::{
     HoldReason, KeeperBinary, KeeperView, ListedMember, Observed, Plan, Readiness, SLOW_REQUEUE,
@@ -29,7 +30,9 @@ pub(crate) fn plan(o: &Observed, _: &[ListedMember]) -> Option<Plan> {
         return Some(Plan::Wait { what: WaitFor::KeeperHandOver, requeue_after });
     }
     let outdated = o.seats.iter().filter(|seat| seat.binary == KeeperBinary::Outdated);
-    let next = outdated.min_by_key(|seat| &seat.node)?;
+    let Some(next) = outdated.min_by_key(|seat| &seat.node) else {
+        return o.seats.iter().find_map(skipped_release);
+    };
     may_begin(o).then(|| Plan::Do(Step::UpgradeKeeper { node: next.node.clone() }))
 }
 
@@ -48,6 +51,11 @@ pub(crate) fn cancel(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let is_safe = others().all(|m| is_healthy(m) && !m.is_learner)
         && o.seats.iter().all(|seat| stays(o, seat));
     (!is_safe).then(|| Plan::Do(Step::CancelKeeperUpgrade { node: ordered.node.clone() }))
+}
+
+fn skipped_release(seat: &Seat) -> Option<Plan> {
+    let KeeperBinary::TooOld(running) = seat.binary else { return None };
+    Some(Plan::hold(HoldReason::ReleaseSkipped, release::explain(seat.node.as_str(), running)))
 }
 
 fn refused(seat: &Seat) -> Option<&str> {

@@ -44,7 +44,21 @@ fn a_refused_upgrade_holds_and_no_other_follows() {
     o.seats[1].binary =
         KeeperBinary::Refused { message: "its self-check ended with exit code 1".into() };
     holds(&o, HoldReason::KeeperHandOverFailed, "cp2: its self-check ended with exit code 1");
-    // It blocks nothing else.
+    assert_blocks_nothing_else(o);
+}
+
+#[test]
+fn a_skipped_release_holds_only_the_upgrade_of_that_keeper() {
+    let mut o = upgraded(3);
+    let too_old = KeeperBinary::TooOld(etcd_operator_types::MinorVersion(0, 5));
+    (o.seats[0].binary, o.seats[1].binary) = (too_old, KeeperBinary::Current);
+    does(&o, Step::UpgradeKeeper { node: name(3) });
+    o.seats[2].binary = KeeperBinary::Current;
+    holds(&o, HoldReason::ReleaseSkipped, "the keeper on cp1 has release 0.5");
+    assert_blocks_nothing_else(o);
+}
+
+fn assert_blocks_nothing_else(mut o: Observed) {
     o.spec.size = 5;
     does(&o, Step::AssignSeats { nodes: vec![name(4), name(5)] });
     o.spec.size = 3;

@@ -13,7 +13,6 @@ use crate::cluster::view::View;
 use crate::context::Context;
 use crate::error::Result;
 use crate::objects::{MemberExt as _, members};
-use crate::state::Listed;
 
 /// Returns whether anything has changed.
 pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool> {
@@ -23,9 +22,7 @@ pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool> {
         common => common.flatten(),
     };
     let own = context.args.binary.as_deref();
-    let nodes = relays::nodes(view, own);
-    let upgraded =
-        relay::next_upgrade(&nodes).filter(|_| view.listed().iter().all(Listed::is_healthy));
+    let upgraded = relays::next_upgrade(view, own);
     let mut is_changed = false;
     for member in view.node_members().collect::<Vec<_>>() {
         if common.as_ref().is_some_and(|common| common.image.is_none())
@@ -34,7 +31,7 @@ pub(crate) async fn configure(context: &Context, view: &View) -> Result<bool> {
             continue;
         }
         let requested = member.spec.relay.as_ref().and_then(|spec| spec.binary.as_deref());
-        let binary = if upgraded == Some(&member.node()) { own } else { requested };
+        let binary = if upgraded == Some(member.node()) { own } else { requested };
         let wanted =
             common.clone().map(|common| RelaySpec { binary: binary.map(str::to_owned), ..common });
         is_changed |=

@@ -3,17 +3,30 @@
 use etcd_operator_api::member::EtcdMember;
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_plan::rollout::relay::{self, Relay, RelayBinary, RelayNode};
+use etcd_operator_types::NodeName;
 
+use super::seats;
 use crate::cluster::view::View;
 use crate::objects::MemberExt as _;
+use crate::state::Listed;
 
 /// The status of the node's relay, if one is installed.
 pub(crate) fn installed(member: &EtcdMember) -> Option<&RelayStatus> {
     member.status.as_ref()?.relay.as_ref().filter(|relay| !relay.endpoint.is_empty())
 }
 
+/// The node whose relay is upgraded to `own`, the controller's binary. While a keeper is too old,
+/// any relay may be of that keeper's release.
+pub(crate) fn next_upgrade(view: &View, own: Option<&str>) -> Option<NodeName> {
+    let is_too_old = |member| seats::too_old_release(view, member).is_some();
+    if view.seats().into_iter().any(is_too_old) || !view.listed().iter().all(Listed::is_healthy) {
+        return None;
+    }
+    relay::next_upgrade(&nodes(view, own)).cloned()
+}
+
 /// `own` is the controller's binary.
-pub(crate) fn nodes(view: &View, own: Option<&str>) -> Vec<RelayNode> {
+fn nodes(view: &View, own: Option<&str>) -> Vec<RelayNode> {
     let node = |member: &EtcdMember| {
         let relay = installed(member);
         let servers = member.status.iter().flat_map(|status| &status.api_servers);

@@ -11,10 +11,14 @@ use etcd_operator_backup::history::Copies;
 use etcd_operator_plan::mode::CaSource;
 
 use etcd_operator_plan::membership::address::{AddressFacts, Listing};
+use etcd_operator_plan::rollout::release;
 use etcd_operator_plan::{
-    self as plan, Address, AgentView, KeeperBinary, KeeperView, RunsWith, SeatSeen, StallTimer,
+    self as plan, Address, AgentView, HoldReason, KeeperBinary, KeeperView, RunsWith, SeatSeen,
+    StallTimer,
 };
-use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId, NodeName, Timestamp, url};
+use etcd_operator_types::{
+    KeeperPhase, KeeperReason, MemberId, MinorVersion, NodeName, Timestamp, url,
+};
 use k8s_openapi::api::core::v1::Node;
 use kube::ResourceExt as _;
 
@@ -83,7 +87,10 @@ pub(super) fn seat(
     let (node, order) = (member.node(), member.order());
     // An order for another lineage says nothing about the cluster that responds.
     let id = if view.etcd.is_ok() { view.ordered_id(member) } else { member.member_id() };
-    let binary = keeper_binary(member, own_binary);
+    let binary = match (keeper_binary(member, own_binary), too_old_release(view, member)) {
+        (KeeperBinary::Outdated, Some(release)) => KeeperBinary::TooOld(release),
+        (binary, _) => binary,
+    };
     let progress =
         id.and_then(|id| state.learners.get(&id)).or_else(|| state.unprepared.get(&node));
     let settings = rollout::settings(member, &binary).runs_with(&desired::settings(view));
@@ -262,6 +269,12 @@ fn unprepared(view: &View, state: &Membership, member: &EtcdMember) -> Option<St
         }
     };
     Some(why.into())
+}
+
+/// The release of a keeper that is too old for an upgrade, unless the administrator allows that.
+pub(super) fn too_old_release(view: &View, member: &EtcdMember) -> Option<MinorVersion> {
+    let is_allowed = view.overruled() == Some(HoldReason::ReleaseSkipped);
+    release::too_old(&member.keeper()?.version).filter(|_| !is_allowed)
 }
 
 /// The controller knows only its own binary, and does nothing where an agent offers another one. So

@@ -174,6 +174,11 @@ fn outdated_keeper(view: &View, observed: &Observed, seat: &Seat, own: &str) -> 
     Some(match &seat.binary {
         KeeperBinary::Current => return None,
         KeeperBinary::Refused { message } => format!("the keeper upgrade failed: {message}"),
+        KeeperBinary::TooOld(release) => {
+            format!(
+                "its release, {release}, is too old; see ReleaseSkipped in docs/runbooks/reasons.md"
+            )
+        }
         KeeperBinary::Ordered | KeeperBinary::Upgrading => {
             format!("the keeper upgrade is in progress{}", agent_problem(seat))
         }

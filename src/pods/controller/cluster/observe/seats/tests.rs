@@ -116,3 +116,27 @@ fn a_keeper_is_outdated_only_where_its_agent_has_the_controllers_binary() {
     assert_eq!(seen(old, own, Some(("other", "Refused"))), Outdated);
     assert_eq!(keeper_binary(&member(Role::Member, json!({})), None), Unknown);
 }
+
+#[test]
+fn a_skipped_release_holds_the_keeper_and_the_relays_until_it_is_allowed() {
+    let upgrades = |keeper_version: &str, overruled: &str| {
+        let status = json!({
+            "offers": "own",
+            "keeper": {"phase": "Running", "binary": "old", "version": keeper_version},
+            "relay": {"endpoint": "https://127.0.0.1:22479", "healthy": true, "binary": "old"},
+        });
+        let member = seated("etcd:v3.6.16", status);
+        let (mut view, state) = (view(vec![testing::node("cp1", &["10.0.0.7"])]), state());
+        view.members.push(member.clone());
+        let annotation = etcd_operator_types::names::OVERRULE;
+        view.cluster.annotations_mut().insert(annotation.into(), overruled.into());
+        let keeper = seat(&view, &state.health, &state.membership, &member, Some("own")).binary;
+        (keeper, crate::cluster::observe::relays::next_upgrade(&view, Some("own")))
+    };
+    let both = (KeeperBinary::Outdated, Some(NodeName("cp1".into())));
+    let neither = (KeeperBinary::TooOld(MinorVersion(0, 5)), None);
+    assert_eq!(upgrades(env!("CARGO_PKG_VERSION"), ""), both);
+    assert_eq!(upgrades("0.5.0", ""), neither);
+    assert_eq!(upgrades("0.5.0", "ToleranceTooLow"), neither);
+    assert_eq!(upgrades("0.5.0", "ReleaseSkipped"), both);
+}
