@@ -33,7 +33,7 @@ jobs:
       - run: make advisories
       - run: sudo apt-get update && sudo apt-get install -y crossbuild-essential-arm64 && rustup target add aarch64-unknown-linux-gnu
       - run: make dist-tag
-      - uses: actions/upload-artifact@043fb46d1a93c77aae656e7c1c64a875d1fc6a0a # v7.0.1
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: dist
           path: target/dist
@@ -53,8 +53,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/tools
-      - uses: sigstore/cosign-installer@6f9f17788090df1f26f669e9d70d6ae9567deba6 # v4.1.2
-      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8
+      - uses: sigstore/cosign-installer@881c63bd87e38389154debd8331404ce7ca8a3ab # v4.1.4
+      - uses: actions/download-artifact@9000827ccba6bdab643e8b6fd33ac0654aef8333 # v8.0.2
         with:
           name: dist
           path: target/dist

@@ -4,6 +4,6 @@ module etcd-operator.test/bed/gcs
 go 1.27.0
 
 require (
-	github.com/aws/aws-sdk-go-v2 v1.52.0
-	github.com/aws/smithy-go v1.34.0
+	github.com/aws/aws-sdk-go-v2 v1.52.2
+	github.com/aws/smithy-go v1.35.1
 )
