@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::control_plane::{
-    ApiServer, ApiServerError, Processes, end_processes, restart_api_servers,
+    ApiServer, ApiServerError, Process, Processes, end_processes, restart_api_servers,
 };
 use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_node::{files, relay};
@@ -17,7 +17,7 @@ use etcd_operator_types::url;
 
 use crate::error::RecoverError;
 
-const ROOT: &str = "/";
+pub(crate) const ROOT: &str = "/";
 const CONTROLLER_MANAGER: &str = "kube-controller-manager";
 
 /// The static pods of a node whose API servers use the cluster.
@@ -52,15 +52,7 @@ impl<'a> ControlPlane<'a> {
     pub(crate) async fn stop_controller_manager(&self) -> Result<(), RecoverError> {
         move_manifest(&self.manifest(), &self.stopped_manifest())?;
         if self.is_controller_manager_stopped() {
-            let mut running =
-                Processes::of_machine(Path::new(ROOT)).on_host_network(CONTROLLER_MANAGER);
-            // The controller manager of another cluster has another kubeconfig.
-            if let Ok(Some(manifest)) = Manifest::read(&self.stopped_manifest())
-                && let Some(own) = manifest.arguments().get("kubeconfig")
-            {
-                running.retain(|process| process.arguments().get("kubeconfig") == Some(own));
-            }
-            end_processes(&running).await?;
+            end_processes(&processes_of_pod(CONTROLLER_MANAGER, &self.stopped_manifest())).await?;
         }
         Ok(())
     }
@@ -98,6 +90,18 @@ impl<'a> ControlPlane<'a> {
     fn stopped_manifest(&self) -> PathBuf {
         self.static_pods.join(format!(".{CONTROLLER_MANAGER}.stopped-by-recover"))
     }
+}
+
+/// The processes of the controller manager or the scheduler that this manifest describes.
+pub(crate) fn processes_of_pod(program: &str, manifest: &Path) -> Vec<Process> {
+    let mut running = Processes::of_machine(Path::new(ROOT)).on_host_network(program);
+    // That of another cluster has another kubeconfig.
+    if let Ok(Some(manifest)) = Manifest::read(manifest)
+        && let Some(own) = manifest.arguments().get("kubeconfig")
+    {
+        running.retain(|process| process.arguments().get("kubeconfig") == Some(own));
+    }
+    running
 }
 
 /// Renames a manifest, if it exists.

@@ -16,6 +16,7 @@ use etcd_operator_node::files::ReadError;
 use etcd_operator_node::recover::BackupVersionError;
 use etcd_operator_pki::PkiError;
 use etcd_operator_plan::sources::Loss;
+use etcd_operator_types::Bytes;
 
 /// Why a node cannot be inspected or recovered, or why a recovery did not complete.
 #[derive(Debug, thiserror::Error)]
@@ -90,10 +91,10 @@ pub enum RecoverError {
     )]
     TooFewListed { voters: usize, listed: usize },
     #[error(
-        "{dir}: {free_mib} MiB are free, but the recovery needs {needed_mib} MiB; move the archive \
-         there to another disk, and delete no data or backup before the cluster is back"
+        "{dir}: {free} are free, but the recovery needs {needed}; move the archive there to another \
+         disk, and delete no data or backup before the cluster is back"
     )]
-    NoSpace { dir: PathBuf, free_mib: u64, needed_mib: u64 },
+    NoSpace { dir: PathBuf, free: Bytes, needed: Bytes },
     #[error(
         "a recovery is already in progress on this node ({0}); follow it with `recover resume`"
     )]
@@ -160,9 +161,9 @@ pub enum RecoverError {
 
     // The keeper's work.
     #[error("the keeper on this node did not pick up the request within {}s, so it was \
-        withdrawn{note}. Check that this cluster's etcd pod is running (crictl ps), and start the \
-        kubelet if it is not. A node whose member was removed has no such pod; use another node. A \
-        keeper also cannot recover if its disk is not mounted or its version is too \
+        withdrawn{note}. Read the log of this cluster's etcd pod in /var/log/pods, and start the \
+        kubelet if it is not running. A node whose member was removed has no such pod; use another \
+        node. A keeper also cannot recover if its disk is not mounted or its version is too \
         old", .timeout.as_secs())]
     NotPickedUp { timeout: Duration, note: String },
     #[error("the keeper has just started the recovery; see `recover status`")]
@@ -183,7 +184,7 @@ pub enum RecoverError {
     ApiServer(#[from] ApiServerError),
     #[error(
         "the new data is in place, but etcd is not serving after {minutes} min. Check its log \
-         (crictl logs), and do not start any other node until `recover status` shows that it is \
+         in /var/log/pods, and do not start any other node until `recover status` shows that it is \
          serving"
     )]
     NotServing { minutes: u64 },

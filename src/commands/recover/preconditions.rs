@@ -6,6 +6,7 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::disk::LOG_RESERVE;
+use etcd_operator_types::Bytes;
 use etcd_operator_types::inspection::{Report, problem_summary};
 use etcd_operator_types::url::strict_address;
 use futures::future::try_join_all;
@@ -141,8 +142,8 @@ pub fn check_space(paths: &Paths, db_bytes: u64) -> Result<(), RecoverError> {
     if free < needed {
         return Err(RecoverError::NoSpace {
             dir: paths.data.clone(),
-            free_mib: free >> 20,
-            needed_mib: needed >> 20,
+            free: Bytes(free),
+            needed: Bytes(needed),
         });
     }
     Ok(())

@@ -213,6 +213,18 @@ pub fn inside(node: &Node) -> Result<Command> {
     Ok(command)
 }
 
+/// `bash` inside a node, as its administrator has it: with nothing of this machine's environment,
+/// and with only the programs of a minimal node on its `PATH`.
+///
+/// # Errors
+/// If the node is off.
+pub fn shell(node: &Node) -> Result<Command> {
+    let mut command = inside(node)?;
+    let path = format!("PATH=/{}", crate::node_init::PROGRAMS_DIR);
+    command.args(["env", "--ignore-environment", &path, "HOME=/run/blank", "bash"]);
+    Ok(command)
+}
+
 /// Runs a command inside a node and returns its stdout.
 ///
 /// # Errors

@@ -13,6 +13,8 @@ use crate::layout::{Installer, Layout, Node, Options, RUN, Uplink, write};
 
 /// The delay before an exited service is restarted, as with systemd (kubeadm's kubelet: 10 s).
 const RESTART_AFTER: Duration = Duration::from_secs(1);
+/// The directory on a node with a link to each program of a minimal node.
+pub(crate) const PROGRAMS_DIR: &str = "run/bed/programs";
 
 /// Never returns while the node is on.
 ///
@@ -81,6 +83,7 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
             write(&at(path), script, 0o755)?;
         }
     }
+    link_programs(&root)?;
 
     let old = at("run/old-root");
     fs::create_dir_all(&old).at(&old)?;
@@ -91,6 +94,24 @@ fn file_system(layout: &Layout, options: &Options, node: &Node) -> Result<()> {
     let _ = fs::remove_dir("/run/old-root");
     // Mounts that a pod makes with Bidirectional propagation must be seen by others.
     mount(&["--make-rshared"], Path::new("/"))
+}
+
+/// Fills [`PROGRAMS_DIR`] under `root`. The node has all of the host's programs, and a user's has not.
+fn link_programs(root: &Path) -> Result<()> {
+    let links = root.join(PROGRAMS_DIR);
+    fs::create_dir_all(&links).at(&links)?;
+    let lines = include_str!("programs.txt").lines().filter(|line| !line.starts_with('#'));
+    // ctr comes with containerd, so only a node with CRI-O lacks it.
+    for name in lines.flat_map(str::split_whitespace).chain(["ctr"]) {
+        let found = ["usr/local/bin", "usr/sbin", "usr/bin", "sbin", "bin"]
+            .into_iter()
+            .find(|dir| root.join(dir).join(name).exists());
+        // A scenario may install the program later.
+        let program = format!("/{}/{name}", found.unwrap_or("usr/local/bin"));
+        let link = links.join(name);
+        std::os::unix::fs::symlink(program, &link).at(&link)?;
+    }
+    Ok(())
 }
 
 /// Writes the node's hostname, hosts and resolv.conf under `root`.

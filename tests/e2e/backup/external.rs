@@ -35,8 +35,7 @@ fn the_controller_alone_backs_up_kubesprays_etcd_across_a_restore_by_hand() {
     record_marker(&fixture, &stored, "first");
 
     // The API is down meanwhile, and with it the controller's Lease and Secrets.
-    node::exec(node, &[SERVICE, "stop"]).unwrap();
-    node::exec(node, &[SERVICE, "start"]).unwrap();
+    node::exec(node, &["sh", "-ec", "systemctl stop etcd; systemctl start etcd"]).unwrap();
     fixture.bed.wait_api().unwrap();
     let moment = record_marker(&fixture, &stored, "kept");
     record_marker(&fixture, &stored, "discarded");
@@ -61,7 +60,8 @@ fn init_with_external_etcd(fixture: &Fixture, node: &Node) {
     fixture.run_kubeadm(node, &["reset", "--force"]);
     node::exec(node, &["sh", "-c", "cp /run/ca.* /etc/kubernetes/pki"]).unwrap();
     node::exec(node, &[SERVICE, "install", &node.ip()]).unwrap();
-    node::exec(node, &[SERVICE, "start"]).unwrap();
+    node::exec(node, &["install", "-D", SERVICE, "/etc/init.d/etcd"]).unwrap();
+    node::exec(node, &["systemctl", "start", "etcd"]).unwrap();
 
     let with_external_etcd = |document: &str| {
         let mut document: Value = serde_json::from_str(document).unwrap();
@@ -103,9 +103,8 @@ fn install_chart(fixture: &Fixture, node: &Node) {
 }
 
 fn create_backup(fixture: &Fixture, node: &Node, server: &Server) {
-    let as_root = ("kubectl", "kubectl --kubeconfig /etc/kubernetes/admin.conf");
     manual(fixture, "Create the client certificate's Secret")
-        .run_all(node, &[as_root, ("<node>", &node.name)])
+        .run_all(node, &[("<node>", &node.name)])
         .unwrap();
     let (secret, s3) = bucket(server, &format!("{BUCKET}/datastore"));
     let spec = json!({
@@ -147,8 +146,8 @@ fn restore(fixture: &Fixture, node: &Node, stored: &Path, revision: i64) {
         ("<key>", "/run/bed/shared/identity"),
     ];
     step("2. Write the new data directories", &source);
-    step("3. Stop the API servers and etcd", &[("systemctl", SERVICE)]);
-    step("4. Start etcd on the restored data", &[("systemctl", SERVICE)]);
+    step("3. Stop the API servers and etcd", &[]);
+    step("4. Start etcd on the restored data", &[]);
     step("5. Start the API servers", &[]);
     fixture.bed.wait_api().unwrap();
 }

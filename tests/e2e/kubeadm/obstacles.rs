@@ -109,9 +109,17 @@ fn certificates_are_renewed_as_by_kubespray(fixture: &Fixture, node: &Node) {
     let pids_before = pids();
 
     fixture.run_kubeadm(node, &["certs", "renew", "all"]);
-    let script = include_str!("remove-pods.sh");
-    node::exec(node, &["bash", "-c", script, "remove-pods.sh", RESTARTED_BY_KUBESPRAY]).unwrap();
-    assert!(pids().iter().all(|pid| !pids_before.contains(pid)), "a pod was not removed");
+    // The sandboxes die too, so the kubelet creates each pod anew.
+    let kill_pods = format!(
+        r#"pods='labels."io.kubernetes.pod.name"~="{RESTARTED_BY_KUBESPRAY}"'
+        for container in $(ctr -n k8s.io containers list --quiet "$pods"); do
+            ctr -n k8s.io tasks kill --signal SIGKILL $container &
+        done
+        wait"#
+    );
+    shell(node, &kill_pods);
+    fixture
+        .until("the pods are gone", LIMIT, || pids().iter().all(|pid| !pids_before.contains(pid)));
 
     fixture.until_api_servers_are_ready();
     fixture.assert_has_marker("before-renewal");

@@ -7,7 +7,7 @@ use crate::recovery::quorum_loss::lose_two_disks_and_recover;
 use crate::support::Fixture;
 use crate::support::backups::create_marker;
 use crate::support::kubeadm::LIMIT;
-use crate::support::on_node::OPERATOR;
+use crate::support::on_node::{OPERATOR, recover};
 use crate::support::runbook::Runbook;
 
 #[test]
@@ -17,6 +17,7 @@ fn a_lost_quorum_and_lost_manifests_are_recovered_as_the_runbooks_say() {
     let node = &fixture.bed.options().all()[0];
     create_marker(&fixture, "before");
     look_around(&fixture, node);
+    renew_and_restart(&fixture, node);
 
     lose_two_disks_and_recover(&fixture);
     fixture.until_adopted(3, LIMIT);
@@ -51,6 +52,28 @@ fn look_around(fixture: &Fixture, node: &Node) {
     let fill = [("<cluster>", "kube-etcd"), ("<node>", &node.name), ("<node IP>", &node.ip())];
     let members = Runbook::page(fixture, "README.md").run_with_kubectl(fixture, &etcdctl, &fill);
     assert_eq!(members.unwrap().matches("started").count(), 3);
+
+    let section = |heading| Runbook::page(fixture, "README.md").section(heading);
+    let members = section("Without an API").run_all(node, &[fill[0], fill[2]]);
+    assert_eq!(members.unwrap().matches("started").count(), 3);
+    section("Reading a pod's log on its node").run_all(node, &[fill[0]]).unwrap();
+}
+
+fn renew_and_restart(fixture: &Fixture, node: &Node) {
+    let page = Runbook::page(fixture, "certificates-expired.md");
+    let api_servers = || faults::find(node, Process::KubeApiserver).unwrap();
+    let before = api_servers();
+    page.run(node, "kubeadm certs renew all", &[]).unwrap();
+    let restart = "$recover restart kube-apiserver kube-controller-manager kube-scheduler";
+    page.run(node, restart, &[]).unwrap();
+    assert_ne!(api_servers(), before);
+
+    let etcds = || faults::find(node, Process::Etcd).unwrap();
+    let before = etcds();
+    recover(node, &["restart", "etcd"]).unwrap();
+    fixture.until("another etcd runs", LIMIT, || etcds().iter().any(|id| !before.contains(id)));
+    fixture.until_api_servers_are_ready();
+    fixture.until_adopted(3, LIMIT);
 }
 
 /// Deletes a manifest while the node is off, and copies it back. The other nodes are off too, so

@@ -3,12 +3,12 @@
 use std::fs;
 use std::net::TcpStream;
 
-use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 
 use super::credentials::{Credentials, Port};
 use super::page::{Admin, DEFAULT_ETCD, LIMIT};
 use super::rotation::rotate_ca;
+use crate::recovery::quorum_loss::restart_api_server;
 use crate::support::Fixture;
 use crate::support::backups::{assert_has_backup, create_marker};
 use crate::support::objects::{NAMESPACE, kubectl, status, wait_ready};
@@ -93,17 +93,6 @@ fn close_ports(admin: &Admin, nodes: &[Node]) {
     });
 }
 
-/// Ends the API server's process, and waits for the next one.
-fn stop_api_server(admin: &Admin, node: &Node) {
-    // One that has lost its etcd may have exited by itself.
-    let stopped = faults::signal(node, Process::KubeApiserver, Signal::Kill).unwrap_or_default();
-    admin.fixture.until("the API server has started again", LIMIT, || {
-        let running = faults::find(node, Process::KubeApiserver).unwrap();
-        running.iter().any(|process| !stopped.contains(process))
-    });
-    admin.until_api_server_is_ready(node);
-}
-
 /// Replaces the CA while connections with its certificates are open. Returns the new credentials.
 fn replace_ca_while_watched<'a>(
     admin: &'a Admin,
@@ -151,7 +140,8 @@ fn recover_from_old_backup(admin: &Admin, nodes: &[Node]) {
     });
     let said = recover(first, &["from-snapshot", backup.trim(), &gone]).unwrap();
     assert!(said.contains("keeps the present certificates"), "{said}");
-    stop_api_server(admin, first);
+    restart_api_server(fixture, first);
+    admin.until_api_server_is_ready(first);
     let entries = "--output=go-template={{range .data}}{{base64decode .}}{{end}}";
     let server = admin.api_server(first);
     let stored = kubectl(

@@ -175,9 +175,8 @@ fn the_power_is_cut_in_each_step_of_the_release() {
 
 /// Runs the command until the step, cuts the power of all nodes, and waits until all serve again.
 fn cut_power_at(fixture: &Fixture, node: &Node, script: &str, (name, is_reached): Step) {
-    let mut bash = node::inside(node).unwrap();
-    bash.args(["bash", "-euc", script]).env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin");
-    let mut command = KillOnDrop(bash.spawn().unwrap());
+    let mut bash = node::shell(node).unwrap();
+    let mut command = KillOnDrop(bash.args(["-euc", script]).spawn().unwrap());
     let started = Instant::now();
     while !is_reached(fixture, node) {
         let has_failed = command.0.try_wait().unwrap().is_some_and(|status| !status.success());

@@ -89,11 +89,10 @@ wait $command"#
 }
 
 fn start(on: &Node, command: &str, log: File) -> KillOnDrop {
-    let mut bash = node::inside(on).unwrap();
+    let mut bash = node::shell(on).unwrap();
     let (program, input) = command.split_once(" <<<").unwrap();
-    bash.args(["bash", "-c", &format!("exec {program} --timeout 20m <<<{input}")]).env_clear();
-    bash.env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin").env("HOME", "/run/blank");
-    bash.env("KUBECONFIG", "/etc/kubernetes/admin.conf");
+    let kubeconfig = "export KUBECONFIG=/etc/kubernetes/admin.conf";
+    bash.args(["-c", &format!("{kubeconfig}\nexec {program} --timeout 20m <<<{input}")]);
     KillOnDrop(bash.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap())
 }
 

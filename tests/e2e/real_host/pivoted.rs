@@ -64,7 +64,8 @@ fn pivot_as_in_the_readme(host: &Host) {
 }
 
 fn renew_kubeadms_certificates(host: &Host) {
-    host.run("kubeadm certs renew all; pkill -x 'kube-controller|kube-scheduler'");
+    host.run("kubeadm certs renew all");
+    host.run("etcd-operator recover restart kube-controller-manager kube-scheduler");
     // The kubelet rotates its certificate between day 255 and day 329, by a timer that a step of the
     // clock does not advance.
     host.move_clock(330);
@@ -91,7 +92,8 @@ fn follow_the_runbook(host: &Host) {
     ));
     host.until(&format!("pgrep -x etcd\n{} | grep 'has quorum'", recover("$recover inspect")));
 
-    host.run("kubeadm certs renew all; pkill -x 'kube-(apiserver|controller|scheduler)' || true");
+    host.run(&recover("kubeadm certs renew all"));
+    host.run(&recover("$recover restart kube-apiserver kube-controller-manager kube-scheduler"));
     host.until(&is_valid_for_300_days(KUBELET_CERTIFICATE));
     let name_the_file = page().section("The kubelet's certificate").script();
     host.run(&format!("{}; systemctl restart kubelet", name_the_file.lines().last().unwrap()));

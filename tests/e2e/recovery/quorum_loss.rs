@@ -155,7 +155,15 @@ fn recover_from_survivor(
     assert!(plan.contains("would (dry run)"), "{plan}");
     let started = Instant::now();
     run(&gone).unwrap();
+    restart_api_server(fixture, last);
     started
+}
+
+/// Step 5 of the runbook. The node may have no API server, or one that has exited for lack of etcd.
+pub(crate) fn restart_api_server(fixture: &Fixture, node: &Node) {
+    if !faults::find(node, Process::KubeApiserver).unwrap().is_empty() {
+        Runbook::page(fixture, RUNBOOK).run(node, "$recover restart kube-apiserver", &[]).unwrap();
+    }
 }
 
 /// Copies a backup into a bucket. Returns the arguments with which a node without credentials can
@@ -244,6 +252,7 @@ fn all_data_is_lost_and_a_backup_brings_the_cluster_back() {
             let gone = format!("--gone {} --gone {}", kept.ip(), lost.ip());
             let fill = [("FILE", url.as_str()), ("--gone ADDRESS …", &gone)];
             runbook.run(&first, "$recover from-snapshot FILE --gone ADDRESS …", &fill).unwrap();
+            restart_api_server(&fixture, &first);
             fixture.bed.start(std::slice::from_ref(lost)).unwrap();
             fixture.bed.wait_api().unwrap();
             println!(

@@ -68,20 +68,13 @@ impl Runbook {
             "{} does not define $recover",
             self.name
         );
-        let script = format!("cd /{FOLDER} && {} && {filled}", definition.unwrap_or("true"));
-        report(
-            &on.name,
-            &filled,
-            &node::inside(on).unwrap().args(["bash", "-c", &script]).output().unwrap(),
-        )
+        run_on_node(on, &format!("{}\n{filled}", definition.unwrap_or_default()))
     }
 
     /// Like [`Self::run`], for all its commands. The first that fails ends the script.
     #[allow(clippy::missing_errors_doc, reason = "the summary says it")]
     pub fn run_all(&self, on: &Node, placeholders: &[(&str, &str)]) -> Result<String, String> {
-        let script = self.filled(&self.code_lines().collect::<Vec<_>>(), placeholders);
-        let output = node::inside(on).unwrap().args(["bash", "-ec", &script]).output().unwrap();
-        report(&on.name, &script, &output)
+        run_on_node(on, &self.filled(&self.code_lines().collect::<Vec<_>>(), placeholders))
     }
 
     /// Like [`Self::run`], on the administrator's machine. The commands before the last one define
@@ -149,6 +142,12 @@ impl Runbook {
         assert!(!filled.contains('…'), "{filled}: a placeholder is left");
         filled
     }
+}
+
+/// Runs a script with only the programs that every node has.
+fn run_on_node(on: &Node, script: &str) -> Result<String, String> {
+    let whole = format!("cd /{FOLDER}\nexport KUBECONFIG=/etc/kubernetes/admin.conf\n{script}");
+    report(&on.name, script, &node::shell(on).unwrap().args(["-ec", &whole]).output().unwrap())
 }
 
 fn report(who: &str, command: &str, out: &Output) -> Result<String, String> {

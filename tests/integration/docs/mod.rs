@@ -9,6 +9,7 @@ pub mod markdown;
 mod modes;
 mod monitoring;
 mod new_cluster;
+mod programs;
 mod reference;
 mod runbooks;
 

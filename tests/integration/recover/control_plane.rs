@@ -98,6 +98,58 @@ fn the_api_server_is_restarted_and_the_controller_manager_never_sees_a_partial_r
 }
 
 #[test]
+#[ignore = "needs etcd and root"]
+fn restart_ends_only_the_named_programs_of_this_nodes_static_pods() {
+    let bed = Bed::new();
+    let node = bed.bootstrapped("cp1");
+    let own = format!("--secure-port={}", port());
+    let pods = static_pods(&node);
+    fs::create_dir(&pods).unwrap();
+    for words in [
+        vec!["kube-apiserver", "--etcd-servers=https://127.0.0.1:2379", &own],
+        vec!["kube-scheduler", "--kubeconfig=own"],
+    ] {
+        let manifest = json!({"spec": {"containers": [{"command": words}]}});
+        fs::write(pods.join(format!("{}.yaml", words[0])), manifest.to_string()).unwrap();
+    }
+    // An API server of a hosted control plane has a network of its own, and may have the same port.
+    let hosted = format!("export -f start; unshare --net bash -c 'start kube-apiserver {own}'");
+    // `bash keeper --dir DIR` has the arguments of a keeper.
+    let keeper = r#"trap "echo ended keeper $2 >&2; exit" TERM; echo; sleep infinity & wait"#;
+    fs::write(bed.tmp.path().join("keeper"), keeper).unwrap();
+    let dir = node.paths.dir.display();
+    let keepers = format!(
+        "cd {}; read -r < <(bash keeper --dir {dir}); read -r < <(bash keeper --dir /other)",
+        bed.tmp.path().display()
+    );
+    let without_kubelet = format!(
+        "start kube-apiserver {own}; {hosted}; start kube-scheduler --kubeconfig=own; \
+         start kube-scheduler --kubeconfig=other; start kube-controller-manager --kubeconfig=own"
+    );
+    let all = format!("{without_kubelet}; {keepers}; start kubelet");
+    let restart = |processes: &str, programs: &[&str]| {
+        let flags = ["restart", "--static-pod-path", pods.to_str().unwrap()];
+        recover_beside(processes, &node, &[&flags[..], programs].concat())
+    };
+
+    let refused = restart(&without_kubelet, &["kube-scheduler"]).unwrap_err();
+    assert!(refused.contains("the kubelet is not running") && !refused.contains("ended "));
+    let refused = restart(&all, &["kube-controller-manager"]).unwrap_err();
+    assert!(refused.contains("manager.yaml does not exist") && !refused.contains("ended "));
+
+    let said = restart(&all, &["kube-apiserver", "kube-scheduler", "etcd"]).unwrap();
+    let ended = said.lines().filter_map(|line| line.trim_end().strip_prefix("ended "));
+    assert_eq!(
+        Vec::from_iter(ended),
+        [
+            format!("kube-apiserver {own}").as_str(),
+            "kube-scheduler --kubeconfig=own",
+            &format!("keeper {dir}")
+        ]
+    );
+}
+
+#[test]
 #[ignore = "needs etcd and root; long"]
 fn an_api_server_that_keeps_its_old_cache_makes_the_exit_code_3() {
     let bed = Bed::new();

@@ -133,7 +133,7 @@ impl LocalArgs {
             Ok(()) => say!("kubeadm's pod runs etcd."),
             Err(cause) => errln!(
                 "Warning: kubeadm's etcd was not seen to start: {cause}. Without an API the \
-                 kubelet may need several minutes; check with `crictl ps -a --name etcd`."
+                 kubelet may need several minutes; etcd's log is in /var/log/pods."
             ),
         }
         say!("Once the API is up, run `etcd-operator release` for the rest.");

@@ -28,7 +28,7 @@ use crate::procedure::{Proposal, Rebuild, RebuildFlags};
 use crate::request::{self, Lock};
 use crate::target::{Target, keeper_state};
 
-const RESTART_COMMAND: &str = "crictl stop $(crictl ps -q --name '^kube-apiserver$')";
+const RESTART_COMMAND: &str = "`recover restart kube-apiserver`";
 
 #[derive(Args)]
 pub(super) struct Guided {
@@ -299,7 +299,7 @@ impl Run<'_> {
                 format!("Restart the API server on each other node that is on: {RESTART_COMMAND}")
             }
             ApiServerState::NotRestarted if is_datastore => {
-                format!("Restart every API server, on a kubeadm node with: {RESTART_COMMAND}")
+                format!("Restart every API server. If it is a static pod: {RESTART_COMMAND}")
             }
             ApiServerState::NotRestarted => {
                 "Restart the cluster's clients: their caches hold data from before the recovery."

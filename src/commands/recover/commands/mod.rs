@@ -8,6 +8,7 @@ mod guided;
 mod inspect;
 mod outcome;
 mod renew_certs;
+mod restart;
 mod retire;
 mod status;
 
@@ -59,6 +60,11 @@ enum RecoverCommand {
     ///
     /// Run this on each node of a cluster whose certificates have expired. No data is lost.
     RenewCerts(renew_certs::RenewCerts),
+    /// Restart programs of this node's control plane, or its member of etcd. Needs no API.
+    ///
+    /// The command ends their processes, and the kubelet starts them again. It does not check the
+    /// quorum: if the cluster is serving, restart etcd only while all other members are healthy.
+    Restart(restart::Restart),
     /// Follow a recovery whose command was interrupted, and print the next steps.
     ///
     /// The keeper continues the recovery whether or not this is run.
@@ -79,6 +85,7 @@ pub fn main(args: RecoverArgs) -> ExitCode {
         RecoverCommand::FromSnapshot(args) => block_on(args.run()),
         RecoverCommand::Retire(args) => block_on(args.run()),
         RecoverCommand::RenewCerts(args) => exit_code(args.run()),
+        RecoverCommand::Restart(args) => block_on(args.run()),
         RecoverCommand::Resume(args) => block_on(args.run()),
         RecoverCommand::Status(args) => exit_code(args.run()),
     }

@@ -25,8 +25,8 @@ use crate::secret;
 use crate::target::{Target, keeper_state};
 
 const RESTART: &str = "etcd reads its CA only at startup. Restart it on this node, and if the \
-    cluster has quorum, only while all other members are healthy: crictl stop $(crictl ps -q --name \
-    '^etcd$')";
+    cluster has quorum, only while all other members are healthy: `recover restart etcd`, with the \
+    same --cluster";
 const NO_RESTART: &str = "etcd, the keeper and the relay use the new certificates for new \
     connections; no restart is needed";
 const NEXT_STEPS: &str = "Next: run this on every other control-plane node, then check for quorum \

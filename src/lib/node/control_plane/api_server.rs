@@ -43,16 +43,27 @@ pub enum ApiServerError {
     NotReady(String),
 }
 
-/// Ends the API servers that are static pods of this node, so that they drop their caches. Returns the
-/// URL of the first in [`ApiServer::all`] once the kubelet has started it again and it is ready.
+/// Like [`end_api_servers`]. Returns the URL of the first once the kubelet has started it again and
+/// it is ready.
 ///
 /// # Errors
-/// Nothing was ended after `NoStaticPod`, `NoKubelet` and `NoProcess`.
+/// Those of [`end_api_servers`], and `NotReady`.
 pub async fn restart_api_servers(
     root: &Path,
     static_pods: &Path,
 ) -> Result<String, ApiServerError> {
-    let servers = ApiServer::all(root, static_pods);
+    let main = end_api_servers(root, static_pods).await?;
+    main.until_ready().await?;
+    Ok(main.url())
+}
+
+/// Ends the API servers that are static pods of this node, so that they drop their caches. Returns the
+/// first in [`ApiServer::all`].
+///
+/// # Errors
+/// Nothing was ended after `NoStaticPod`, `NoKubelet` and `NoProcess`.
+pub async fn end_api_servers(root: &Path, static_pods: &Path) -> Result<ApiServer, ApiServerError> {
+    let mut servers = ApiServer::all(root, static_pods);
     let main = servers.first().ok_or_else(|| ApiServerError::NoStaticPod(static_pods.into()))?;
     let responds = main.get_readyz(None).await.is_ok();
     let processes = Processes::of_machine(root);
@@ -66,8 +77,7 @@ pub async fn restart_api_servers(
         return Err(ApiServerError::NoProcess(main.url()));
     }
     end_processes(&running).await?;
-    main.until_ready().await?;
-    Ok(main.url())
+    Ok(servers.swap_remove(0))
 }
 
 /// An API server, as its static pod manifest describes it.

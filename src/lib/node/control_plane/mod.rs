@@ -14,7 +14,9 @@ mod stop;
 
 use std::path::{Path, PathBuf};
 
-pub use api_server::{ApiServer, ApiServerError, START_TIMEOUT, restart_api_servers};
+pub use api_server::{
+    ApiServer, ApiServerError, START_TIMEOUT, end_api_servers, restart_api_servers,
+};
 pub use processes::{
     Process, Processes, command_line, network, parent_id, process_ids, runs_program,
 };

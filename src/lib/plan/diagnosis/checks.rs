@@ -291,8 +291,8 @@ fn node_with_etcd(facts: &Facts) -> Result<&Node, Missing> {
             node.nodes_in_containers.join(", ")
         )),
         None => Err("no etcd runs on this machine; if its container has stopped, find that with \
-                     `docker ps -a` and read `docker logs NAME`, or do so with podman or crictl. For \
-                     an etcd elsewhere, give --endpoints"
+                     `docker ps -a` and read `docker logs NAME`, or do so with podman. A pod's log is \
+                     in /var/log/pods. For an etcd elsewhere, give --endpoints"
             .into()),
     }
 }

@@ -58,9 +58,8 @@ fn relay_down(node: &Node, url: &str, manifest: &str, error: &str) -> Finding {
     );
     let next = if node.has_kubelet {
         format!(
-            "read the relay's log with `crictl ps -a --name relay` and `crictl logs`. If it has no \
-             container, check that this node can get the image in {manifest}; see \
-             docs/relay.md#check-a-relay"
+            "read the relay's log in /var/log/pods/*_relay-etcd-*/relay. If there is none, check \
+             that this node can get the image in {manifest}; see docs/relay.md#check-a-relay"
         )
     } else {
         format!(

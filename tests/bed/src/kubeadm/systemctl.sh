@@ -1,5 +1,5 @@
 #!/bin/sh
-# The part of systemctl that kubeadm uses. A node has no systemd, and its only service of this kind is the kubelet.
+# The part of systemctl that kubeadm and the manual use. A node has no systemd. Its services are the kubelet, and an etcd that a scenario installs.
 is_running() { [ -e /run/kubelet.pid ] && [ "$(cat "/proc/$(cat /run/kubelet.pid)/comm" 2> /dev/null)" = kubelet ]; }
 stop() {
     touch /run/kubelet.stopped
@@ -13,5 +13,6 @@ case "$1 ${2%.service}" in
     "stop kubelet") stop ;;
     "start kubelet") rm -f /run/kubelet.stopped ;;
     "restart kubelet") stop; rm /run/kubelet.stopped ;;
+    "start etcd" | "stop etcd") exec env PATH=/usr/local/bin:/usr/bin:/bin /etc/init.d/etcd "$1" ;;
     *) echo "Unit $2 could not be found."; exit 4 ;;
 esac

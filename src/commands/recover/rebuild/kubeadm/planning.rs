@@ -9,11 +9,12 @@ use etcd_operator_backup::keys::Bundle;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::db::Db;
 use etcd_operator_etcd::lineage::{self, Record};
+use etcd_operator_types::json::{set, text};
 use etcd_operator_types::{EtcdVersion, url};
 use serde_json::{Value, json};
 use tokio::process::Command;
 
-use super::config::{CERTIFICATE_KEY, CRI_SOCKET, Config, NODE_NAME, set};
+use super::config::{CERTIFICATE_KEY, CRI_SOCKET, Config, NODE_NAME};
 use super::lost::Lost;
 use super::node::{ADMIN_CONF, Cluster, Endpoint, NewNode};
 use super::operator::CONTROLLER;
@@ -24,7 +25,7 @@ use crate::rebuild::buckets::Buckets;
 use crate::rebuild::error::{RebuildError, Result, failed, refuse};
 use crate::rebuild::etcd_data::NewMember;
 use crate::rebuild::machine::{MANIFESTS_DIR, Machine, list};
-use crate::rebuild::objects::{Datastore, Objects, text};
+use crate::rebuild::objects::{Datastore, Objects};
 use crate::rebuild::old_machines::OldApi;
 use crate::rebuild::plan::{Outcome, Plan, Report};
 use crate::rebuild::source::Unpacked;
@@ -323,7 +324,7 @@ async fn operator_warnings(machine: &Machine, node: &NewNode, image: Option<&str
     // The API does not need the operator, so a missing image must not delay its return.
     if machine.foreign_root().is_none() && !has_image(&node.cri_socket, image).await {
         warnings.push(format!(
-            "neither crictl nor ctr finds the image {image} on this machine. If the kubelet cannot \
+            "the image {image} was not found on this machine. If the kubelet cannot \
              pull it, import it, or name a copy with --image"
         ));
     }
