@@ -3,18 +3,24 @@
 //! Liveness only reflects the keeper, because an etcd that is slow, defragmenting or waiting must
 //! not be killed. Readiness is etcd's own, as of the last check.
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::io;
+use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::os::fd::AsFd as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::clock::sleep_blocking;
+use axum::Router;
+use axum::extract::State;
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::get;
+use axum::serve::ListenerExt as _;
+
+use crate::clock::{sleep, sleep_blocking};
 
 /// How long a client may take to send its request, and to read the response.
-const CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
-/// How many bytes of a request are read.
-const MAX_REQUEST: u64 = 1024;
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay between attempts to listen while the port is in use.
 const LISTEN_RETRY: Duration = Duration::from_secs(1);
 
@@ -47,22 +53,17 @@ impl Health {
 }
 
 /// Opens the port for probes.
-pub fn listen(port: u16) -> std::io::Result<TcpListener> {
+pub fn listen(port: u16) -> io::Result<TcpListener> {
     TcpListener::bind(SocketAddr::from((Ipv4Addr::LOCALHOST, port)))
 }
 
 /// Starts the thread. If the port is in use, it logs that and keeps retrying, so that etcd can
 /// still run.
-pub fn serve(
-    port: u16,
-    listening: Option<TcpListener>,
-    health: Arc<Health>,
-) -> std::io::Result<()> {
+pub fn serve(port: u16, listening: Option<TcpListener>, health: Arc<Health>) -> io::Result<()> {
     std::thread::Builder::new().name("probe".into()).spawn(move || {
         let listener = listening.unwrap_or_else(|| listen_once_free(port));
-        for stream in listener.incoming().flatten() {
-            // A client that disconnects needs no handling.
-            let _ = respond(stream, &health);
+        if let Err(error) = answer_probes(listener, health) {
+            tracing::error!(port, %error, "cannot serve probes");
         }
     })?;
     Ok(())
@@ -86,34 +87,46 @@ fn listen_once_free(port: u16) -> TcpListener {
     }
 }
 
-fn respond(mut stream: TcpStream, health: &Health) -> std::io::Result<()> {
-    stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
-    stream.set_write_timeout(Some(CLIENT_TIMEOUT))?;
-    let mut lines = BufReader::new((&stream).take(MAX_REQUEST)).lines();
-    let request = lines.next().transpose()?.unwrap_or_default();
-    // The headers are read too, because closing a socket with unread data resets the connection.
-    while lines.next().transpose()?.is_some_and(|header| !header.is_empty()) {}
-    let mut fields = request.split_ascii_whitespace();
-    let path = match (fields.next(), fields.next()) {
-        (Some("GET" | "HEAD"), Some(path)) => path.split('?').next().unwrap_or_default(),
-        _ => "",
-    };
-    let (status, body) = match (path, health.is_ready()) {
-        ("/livez", _) | ("/readyz", true) => ("200 OK", "ok".to_owned()),
-        ("/readyz", false) => ("503 Service Unavailable", health.text()),
-        _ => ("404 Not Found", "not found; use /livez or /readyz".to_owned()),
-    };
-    let length = body.len() + 1;
-    // `write!` would send each part of the format in a packet of its own.
-    let response = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; charset=utf-8\r\n\
-         Content-Length: {length}\r\nConnection: close\r\n\r\n{body}\n"
-    );
-    stream.write_all(response.as_bytes())
+/// Blocks the thread with a runtime of its own, which goes on while the keeper's main loop is stuck.
+fn answer_probes(listener: TcpListener, health: Arc<Health>) -> io::Result<()> {
+    let routes = Router::new()
+        .route("/livez", get(async || respond(StatusCode::OK, "ok")))
+        .route("/readyz", get(readiness))
+        .fallback(async || respond(StatusCode::NOT_FOUND, "not found; use /livez or /readyz"))
+        .with_state(health);
+    listener.set_nonblocking(true)?;
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
+        let listener = tokio::net::TcpListener::from_std(listener)?;
+        axum::serve(listener.tap_io(close_after_timeout), routes).await
+    })
+}
+
+/// axum has no timeout, so stalled clients could otherwise use up the keeper's file descriptors.
+fn close_after_timeout(stream: &mut tokio::net::TcpStream) {
+    let Ok(socket) = stream.as_fd().try_clone_to_owned() else { return };
+    tokio::spawn(async move {
+        sleep(CLIENT_TIMEOUT).await;
+        // This fails if the connection has already ended.
+        let _ = TcpStream::from(socket).shutdown(Shutdown::Both);
+    });
+}
+
+async fn readiness(State(health): State<Arc<Health>>) -> Response {
+    if health.is_ready() {
+        respond(StatusCode::OK, "ok")
+    } else {
+        respond(StatusCode::SERVICE_UNAVAILABLE, &health.text())
+    }
+}
+
+fn respond(status: StatusCode, text: &str) -> Response {
+    (status, [(header::CONNECTION, "close")], format!("{text}\n")).into_response()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read as _, Write as _};
+
     use super::*;
 
     fn get(port: u16, path: &str) -> String {
@@ -124,15 +137,31 @@ mod tests {
         response
     }
 
-    #[test]
-    fn liveness_is_the_keepers_and_readiness_is_etcds() {
+    fn start(health: &Arc<Health>) -> u16 {
         // The listener is not closed and opened again. Another test's child process could hold a
         // copy of the closed one until its `exec`, which would reset a waiting connection.
         let listener = listen(0).unwrap();
         let port = listener.local_addr().unwrap().port();
+        serve(port, Some(listener), Arc::clone(health)).unwrap();
+        port
+    }
+
+    /// The test never yields, so its runtime is as stuck as the keeper's main loop can be.
+    #[tokio::test]
+    async fn a_stuck_main_loop_and_a_stalled_client_hold_up_no_probe() {
+        let port = start(&Arc::default());
+        let mut stalled = TcpStream::connect((Ipv4Addr::LOCALHOST, port)).unwrap();
+        stalled.write_all(b"GET /livez").unwrap();
+        assert!(get(port, "/livez").starts_with("HTTP/1.1 200 "));
+        stalled.set_read_timeout(Some(CLIENT_TIMEOUT * 10)).unwrap();
+        stalled.read_to_end(&mut Vec::new()).expect("the keeper closes the connection");
+    }
+
+    #[test]
+    fn liveness_is_the_keepers_and_readiness_is_etcds() {
         let health = Arc::new(Health::default());
         health.set_text("Waiting NotAddedYet: details".into());
-        serve(port, Some(listener), Arc::clone(&health)).unwrap();
+        let port = start(&health);
         assert!(get(port, "/livez").starts_with("HTTP/1.1 200 "));
         let waiting = get(port, "/readyz");
         assert!(
