@@ -5,8 +5,10 @@
 //! connects to the parsed form, so that the check and the connection cannot disagree about its host.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::str::FromStr;
+
+use ipnet::IpNet;
 
 /// What an EtcdBackup of an external etcd may use.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +113,7 @@ impl FromStr for EndpointPattern {
 #[derive(Clone, Debug)]
 enum Hosts {
     One(Host),
-    Subnet { network: IpAddr, prefix_bits: u32 },
+    Subnet(IpNet),
     Subdomains { domain: String },
 }
 
@@ -123,9 +125,7 @@ impl Hosts {
         }
         if let Some((network, prefix_bits)) = text.split_once('/') {
             let Host::Ip(network) = Host::parse(network)? else { return None };
-            let prefix_bits = prefix_bits.parse().ok()?;
-            let address_bits = if network.is_ipv4() { Ipv4Addr::BITS } else { Ipv6Addr::BITS };
-            return (prefix_bits <= address_bits).then_some(Self::Subnet { network, prefix_bits });
+            return IpNet::new(network, prefix_bits.parse().ok()?).ok().map(Self::Subnet);
         }
         Host::parse(text).map(Self::One)
     }
@@ -133,27 +133,12 @@ impl Hosts {
     fn contains(&self, host: &Host) -> bool {
         match (self, host) {
             (Self::One(only), _) => only == host,
-            (Self::Subnet { network, prefix_bits }, Host::Ip(ip)) => {
-                common_prefix_bits(*network, *ip).is_some_and(|bits| bits >= *prefix_bits)
-            }
+            (Self::Subnet(subnet), Host::Ip(ip)) => subnet.contains(ip),
             (Self::Subdomains { domain }, Host::Name(name)) => {
                 name.ends_with(&format!(".{domain}"))
             }
-            (Self::Subnet { .. }, Host::Name(_)) | (Self::Subdomains { .. }, Host::Ip(_)) => false,
+            (Self::Subnet(_), Host::Name(_)) | (Self::Subdomains { .. }, Host::Ip(_)) => false,
         }
-    }
-}
-
-/// Returns `None` for addresses of different families.
-fn common_prefix_bits(first: IpAddr, second: IpAddr) -> Option<u32> {
-    match (first, second) {
-        (IpAddr::V4(first), IpAddr::V4(second)) => {
-            Some((first.to_bits() ^ second.to_bits()).leading_zeros())
-        }
-        (IpAddr::V6(first), IpAddr::V6(second)) => {
-            Some((first.to_bits() ^ second.to_bits()).leading_zeros())
-        }
-        _ => None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use etcd_operator_etcd::pauses::Pauses;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -28,18 +29,17 @@ pub(super) fn outcome_unknown() -> Status {
 }
 
 /// The pauses between the tries of one call.
-pub(super) struct Backoff(Duration);
+pub(super) struct Backoff(Pauses);
 
 impl Backoff {
     const FIRST: Duration = Duration::from_millis(5);
     const LONGEST: Duration = Duration::from_millis(500);
 
     pub(super) fn new() -> Self {
-        Self(Self::FIRST)
+        Self(Pauses::doubling(Self::FIRST, Self::LONGEST))
     }
 
     pub(super) async fn pause(&mut self) {
-        sleep(self.0).await;
-        self.0 = (self.0 * 2).min(Self::LONGEST);
+        sleep(self.0.next_pause()).await;
     }
 }
