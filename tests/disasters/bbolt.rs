@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 
-use sha2::{Digest, Sha256};
+use etcd_operator_types::Sha256;
 
 use crate::truth::{Keyspace, Record};
 

@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 
 use etcd_operator_client::process::shutdown_signal;
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -38,11 +40,7 @@ pub fn remove_when_interrupted(dir: PathBuf) {
 
 /// Returns on SIGHUP, unless the process was started with that signal ignored, as by nohup.
 async fn hung_up() {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status
-        .lines()
-        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    if ignored.is_some_and(|signals| signals & 1 == 0)
+    if Status::from_file("/proc/self/status").is_ok_and(|status| status.sigign & 1 == 0)
         && let Ok(mut hangup) = signal(SignalKind::hangup())
     {
         hangup.recv().await;

@@ -1,4 +1,4 @@
-//! Output that the commands share: tables, sizes, durations and colours.
+//! Output that the commands share: tables, durations and colours.
 
 use std::io::{self, Write as _};
 use std::sync::OnceLock;
@@ -133,11 +133,6 @@ pub fn root_cause(error: &dyn std::error::Error) -> String {
     error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
-/// A size in KiB or MiB.
-pub fn size(bytes: u64) -> String {
-    if bytes < 10 << 20 { format!("{} KiB", bytes >> 10) } else { format!("{} MiB", bytes >> 20) }
-}
-
 /// A duration to the second: `45s`, `2m05s`.
 pub fn duration(time: Duration) -> String {
     match time.as_secs() {
@@ -202,12 +197,8 @@ pub fn style(template: &str) -> ProgressStyle {
 /// Quotes a word for a shell, if that is needed.
 #[must_use]
 pub fn quote(word: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_=/.:".contains(&byte);
-    if word.bytes().all(is_plain) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', r"'\''"))
-    }
+    // The only error is for a NUL, which this allows.
+    shlex::Quoter::new().allow_nul(true).quote(word).unwrap_or_default().into_owned()
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use etcd_operator_etcd::wal::{self, Damage, DataDir};
 use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::files;
 use etcd_operator_node::host::has_address;
+use etcd_operator_node::proc::open_files_limit;
 use etcd_operator_node::sockets::clients_of_port;
 use etcd_operator_plan::EtcdHealth;
 use etcd_operator_plan::diagnosis::{Facts, Fault, Listing, Member, Node};
@@ -198,9 +199,7 @@ fn deleted_database(machine: &Machine, local: &Local) -> Option<String> {
 fn too_many_connections(machine: &Machine, local: &Local) -> Option<Fault> {
     let proc = machine.proc_of_etcd();
     let open = open_files(machine, local);
-    let limits = std::fs::read_to_string(proc.join("limits")).ok().filter(|_| !open.is_empty())?;
-    let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-    let limit: u64 = line.split_whitespace().next()?.parse().ok()?;
+    let limit = open_files_limit(&proc).filter(|_| !open.is_empty())?;
     let urls = local.program.client_urls();
     let ports = BTreeSet::from_iter(urls.iter().filter_map(|url| url::host_and_port(url)?.1));
     let mut clients =

@@ -7,16 +7,9 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_node::control_plane::children;
-
-/// Where units are kept. A file hides those of the same name in later directories.
-const DIRECTORIES: [&str; 5] = [
-    "/etc/systemd/system",
-    "/run/systemd/system",
-    "/usr/local/lib/systemd/system",
-    "/usr/lib/systemd/system",
-    "/lib/systemd/system",
-];
+use etcd_operator_node::systemd::{DIRECTORIES, drop_ins};
+use etcd_operator_types::text;
+use shlex::Shlex;
 
 /// What a service starts.
 #[derive(Debug, Default)]
@@ -38,7 +31,7 @@ pub(crate) fn read(name: &str, path: &dyn Fn(&str) -> PathBuf) -> Option<Service
     let mut files = DIRECTORIES.iter().map(|dir| format!("{dir}/{name}.service"));
     let (file, unit) = files.find_map(|file| read_text(&path(&file)).map(|text| (file, text)))?;
     let mut texts = vec![unit];
-    texts.extend(drop_ins(name, path));
+    texts.extend(drop_ins(name, path).iter().filter_map(|file| read_text(&path(file))));
     let host = match read_text(&path("/etc/hostname")) {
         Some(text) => text.trim().to_owned(),
         None => rustix::system::uname().nodename().to_string_lossy().into_owned(),
@@ -47,21 +40,8 @@ pub(crate) fn read(name: &str, path: &dyn Fn(&str) -> PathBuf) -> Option<Service
     Some(Service { file, ..parse(&text, &|file| read_text(&path(file))) })
 }
 
-/// The texts of the service's drop-in files, in the order of their names.
-fn drop_ins(name: &str, path: &dyn Fn(&str) -> PathBuf) -> Vec<String> {
-    let mut by_name = BTreeMap::new();
-    for dir in DIRECTORIES {
-        for file in children(&path(&format!("{dir}/{name}.service.d"))) {
-            if file.extension().is_some_and(|extension| extension == "conf") {
-                by_name.entry(file.file_name().map(ToOwned::to_owned)).or_insert(file);
-            }
-        }
-    }
-    by_name.values().filter_map(|file| read_text(file)).collect()
-}
-
 fn read_text(file: &Path) -> Option<String> {
-    Some(String::from_utf8_lossy(&std::fs::read(file).ok()?).into_owned())
+    Some(text::decode(&std::fs::read(file).ok()?).into_owned())
 }
 
 /// Replaces the specifiers that etcd's units use. `%%` is a literal percent sign.
@@ -134,7 +114,7 @@ fn etcd_arguments(command: &str, environment: &BTreeMap<String, String>) -> Vec<
 
 /// The `name=value` lines. Comments go first, because one may stand between continued lines.
 fn assignments(text: &str) -> Vec<(String, String)> {
-    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+    let lines = text.lines().map(str::trim);
     let text = Vec::from_iter(lines.filter(|line| !line.starts_with(['#', ';']))).join("\n");
     let pair = |line: &str| {
         line.split_once('=').map(|(name, value)| (name.trim().into(), value.trim().into()))
@@ -160,25 +140,7 @@ fn expand(command: &str, environment: &BTreeMap<String, String>) -> Vec<String> 
 
 /// Splits at white space outside of quotes, and removes the quotes and backslashes.
 fn words(text: &str) -> Vec<String> {
-    let mut finished = Vec::new();
-    let mut word: Option<String> = None;
-    let mut open_quote = None;
-    let mut characters = text.chars();
-    while let Some(character) = characters.next() {
-        match character {
-            '\\' => word.get_or_insert_default().extend(characters.next()),
-            _ if open_quote == Some(character) => open_quote = None,
-            '"' | '\'' if open_quote.is_none() => {
-                open_quote = Some(character);
-                // An empty pair of quotes is a word too.
-                word.get_or_insert_default();
-            }
-            _ if open_quote.is_none() && character.is_whitespace() => finished.extend(word.take()),
-            _ => word.get_or_insert_default().push(character),
-        }
-    }
-    finished.extend(word);
-    finished
+    Shlex::new(text).collect()
 }
 
 #[cfg(test)]

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::path::{Component, Path, PathBuf};
 
+use etcd_operator_types::flags;
+use etcd_operator_types::json::{named, optional_text, strings};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 use super::error::FlagError;
 use super::kubeadm_dirs::uses_data_root;
 use super::names::{ARGS, ENV, MOUNTS, VOLUMES};
-use super::objects::{named, strings, text};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum NodePath {
@@ -85,13 +86,13 @@ impl NodePath {
     pub(crate) fn in_container(self, agent: &Value) -> Option<&str> {
         let key = self.setting()?;
         let args = Vec::from_iter(strings(agent, ARGS));
-        flag_value(&args, self.flag()).or_else(|| text(named(agent, ENV, key)?, "/value"))
+        flag_value(&args, self.flag()).or_else(|| optional_text(named(agent, ENV, key)?, "/value"))
     }
 
     /// How the installed agent mounts it.
     pub(crate) fn mount(self, agent: &Value) -> Option<Mount> {
-        let host = text(named(agent, VOLUMES, self.volume())?, "/hostPath/path")?;
-        let container = text(named(agent, MOUNTS, self.volume())?, "/mountPath")?;
+        let host = optional_text(named(agent, VOLUMES, self.volume())?, "/hostPath/path")?;
+        let container = optional_text(named(agent, MOUNTS, self.volume())?, "/mountPath")?;
         Some(Mount { host: host.to_owned(), container: container.to_owned() })
     }
 
@@ -125,8 +126,8 @@ pub(crate) struct Mount {
 }
 
 fn flag_value<'a>(args: &[&'a str], flag: &str) -> Option<&'a str> {
-    let joined = args.iter().find_map(|arg| arg.strip_prefix(flag)?.strip_prefix('='));
-    joined.or_else(|| args.iter().skip_while(|arg| **arg != flag).nth(1).copied())
+    let wanted = flag.trim_start_matches('-');
+    flags::parse(args.iter().copied()).into_iter().rfind(|(name, _)| *name == wanted)?.1
 }
 
 /// Parses a path flag, and drops redundant slashes.

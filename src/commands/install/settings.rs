@@ -3,8 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use etcd_operator_types::hex;
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::{Sha256, hex};
 
 use super::paths::NodePath;
 use crate::error::FlagError;

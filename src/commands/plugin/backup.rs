@@ -16,9 +16,9 @@ use etcd_operator_backup::history::{Moment, TimeZone, local_zone};
 use etcd_operator_client::clock;
 use etcd_operator_client::installation::default_backup;
 use etcd_operator_command::links::BACKUP;
-use etcd_operator_command::output::{Format, Output, errln, print, size, table};
+use etcd_operator_command::output::{Format, Output, errln, print, table};
 use etcd_operator_command::timeout::parse_seconds;
-use etcd_operator_types::Timestamp;
+use etcd_operator_types::{Bytes, Timestamp};
 use kube::ResourceExt;
 use kube::api::{ListParams, PostParams};
 use serde::Serialize;
@@ -221,7 +221,7 @@ fn snapshot_row(summary: &Summary, copy: Option<&Copy>, now: Timestamp) -> [Stri
         Some(Copy { node, taken, .. }) => [
             age(&taken.time, now),
             taken.revision.to_string(),
-            size(u64::try_from(taken.bytes).unwrap_or(0)),
+            Bytes(u64::try_from(taken.bytes).unwrap_or(0)).to_string(),
             taken.kept.map_or_else(|| "?".into(), |kept| kept.to_string()),
             if node.is_empty() { taken.path.clone() } else { format!("{node}:{}", taken.path) },
         ],
@@ -243,9 +243,10 @@ fn restorable(copies: &[&Recording], now: Timestamp, zone: &TimeZone) -> String 
     for copy in copies {
         let place = if copy.node.is_empty() { &copy.path } else { &copy.node };
         let mut windows = describe_windows(copy, now, zone).into_iter();
-        let limit = copy.limit_bytes.map_or_else(|| "-".into(), |limit| size(limit.unsigned_abs()));
+        let limit = copy.limit_bytes.map(|limit| Bytes(limit.unsigned_abs()).to_string());
+        let limit = limit.unwrap_or_else(|| "-".into());
         let snapshots = copy.snapshots.to_string();
-        let size = size(copy.bytes.unsigned_abs());
+        let size = Bytes(copy.bytes.unsigned_abs()).to_string();
         let nothing = if copy.reason.is_empty() { "nothing yet" } else { "nothing" };
         let first = windows.next().unwrap_or_else(|| nothing.into());
         rows.push([copy.name.clone(), place.clone(), snapshots, size, limit, first]);
@@ -295,7 +296,7 @@ fn shortage(copy: &Recording) -> Option<String> {
     let short = "the window was shortened to stay within the limit";
     Some(match cap_beyond_disk {
         Some(cap) => {
-            let cap = size(cap.unsigned_abs());
+            let cap = Bytes(cap.unsigned_abs());
             format!("{short}; its disk is too full for its cap of {cap}, so free space there")
         }
         None if copy.node.is_empty() => {
@@ -380,11 +381,11 @@ mod tests {
         }))
         .unwrap();
         let expected = "
-NAME     WHERE  SNAPSHOTS  SIZE     LIMIT    RESTORABLE
-default  cp1    2          300 MiB  500 MiB  2026-01-01T05:00:00+00:00 to 2026-01-01T06:00:00+00:00
-                                             revision 2, at 2025-12-31T21:00:00+00:00
-                                             2025-12-31T22:00:00+00:00 to now
-default on cp1: the window was shortened to stay within the limit; its disk is too full for its cap of 900 MiB, so free space there
+NAME     WHERE  SNAPSHOTS  SIZE       LIMIT      RESTORABLE
+default  cp1    2          300.0 MiB  500.0 MiB  2026-01-01T05:00:00+00:00 to 2026-01-01T06:00:00+00:00
+                                                 revision 2, at 2025-12-31T21:00:00+00:00
+                                                 2025-12-31T22:00:00+00:00 to now
+default on cp1: the window was shortened to stay within the limit; its disk is too full for its cap of 900.0 MiB, so free space there
 ";
         assert_eq!(restorable(&[&copy], NOW, &TimeZone::UTC), expected);
         assert_eq!(shortage(&Recording { shortened: false, ..copy }), None);
@@ -410,11 +411,11 @@ default on cp1: the window was shortened to stay within the limit; its disk is t
         ];
         let all: Vec<Summary> = all.iter().map(summarize).collect();
         let expected = "\
-NAME     SCHEDULE    STORE  REASON    TAKEN  REVISION  SIZE    KEPT  NEWEST
-nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp2:/var/lib/b/x.db.zst
-nightly  0 3 * * *   Node   Verified  5h     4711      20 MiB  3     cp3:/var/lib/b/x.db.zst
-now      once        Node   NoRoom    -      -         -       -     -
-often    every 60 s  Node   -         -      -         -       -     -
+NAME     SCHEDULE    STORE  REASON    TAKEN  REVISION  SIZE      KEPT  NEWEST
+nightly  0 3 * * *   Node   Verified  5h     4711      20.0 MiB  3     cp2:/var/lib/b/x.db.zst
+nightly  0 3 * * *   Node   Verified  5h     4711      20.0 MiB  3     cp3:/var/lib/b/x.db.zst
+now      once        Node   NoRoom    -      -         -         -     -
+often    every 60 s  Node   -         -      -         -         -     -
 now: NoRoom: cp1: NoRoom: 2 GiB are missing
 ";
         assert_eq!(text(&all, NOW), expected);

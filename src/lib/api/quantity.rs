@@ -1,4 +1,6 @@
 //! Quantities in the syntax of Kubernetes: `250m`, `1.5Gi`, `129e6`.
+//!
+//! The crate kube_quantity does not fit: its integers cut `1.5Gi` to 1 GiB, and overflow at `8Ei`.
 
 use std::collections::BTreeMap;
 

@@ -1,11 +1,10 @@
 //! EtcdRestore: which EtcdCluster gets the data of which backup. Field names of v1beta2 are kept
 //! (`docs/reference/compatibility.md`).
 
-use etcd_operator_types::{RestorePhase, hex};
+use etcd_operator_types::{RestorePhase, Sha256, hex};
 use kube::{CustomResource, KubeSchema};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 use crate::backup::{AbsStore, Bucket, GcsStore, S3Store, StorageType};
 

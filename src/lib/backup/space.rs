@@ -4,6 +4,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use etcd_operator_types::Bytes;
+
 /// Decides whether a backup may be written.
 pub trait SpaceCheck: Send + Sync {
     /// Checks that `bytes` more bytes may be written. This is called before the first byte, and
@@ -35,11 +37,11 @@ pub enum SpaceError {
     },
     /// The write would use part of the reserve.
     #[error(
-        "{} has {} MiB free, up to {} MiB are needed, and {} MiB must stay free; free disk space",
+        "{} has {} free, up to {} are needed, and {} must stay free; free disk space",
         dir.display(),
-        free >> 20,
-        needed >> 20,
-        reserve >> 20
+        Bytes(*free),
+        Bytes(*needed),
+        Bytes(*reserve)
     )]
     Insufficient {
         /// A directory on the file system.
@@ -145,8 +147,8 @@ impl BackupSpace {
             let mut advice = String::new();
             let pruned = Disk { free: disk.free.saturating_add(stored), ..disk };
             if stored >= margin || reserve.check_on(pruned, bytes).is_ok() {
-                let mib = stored >> 20;
-                advice += &format!(", or keep less than these {mib} MiB (backupPolicy.maxBackups)");
+                let stored = Bytes(stored);
+                advice += &format!(", or keep less than these {stored} (backupPolicy.maxBackups)");
             }
             if disk.percent(reserve.percent) > reserve.bytes {
                 advice += &format!(

@@ -9,8 +9,8 @@ use std::task::{Context, Poll};
 
 use async_compression::tokio::bufread::{GzipDecoder, ZstdDecoder};
 use async_compression::zstd::DParameter;
-use etcd_operator_etcd::snapshot::{TrailingDigest, hex};
-use sha2::{Digest, Sha256};
+use etcd_operator_etcd::snapshot::TrailingDigest;
+use etcd_operator_types::{Sha256, hex};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
 
 use crate::encryption::Identities;
@@ -174,7 +174,7 @@ pub async fn verify_up_to(
     out: &mut (dyn AsyncWrite + Send + Unpin),
 ) -> Result<Verified, Error> {
     let cannot_write = |error| Error::NoSpace(SpaceError::Write(error));
-    let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
+    let mut tee = Tee { inner: stored, hasher: Sha256::default(), bytes: 0 };
     let mut digest = TrailingDigest::new();
     let mut reader = open(keys.decrypt(&mut tee).await?).await.map_err(read_error)?;
     let mut buffer = vec![0_u8; BUFFER];
@@ -209,7 +209,7 @@ pub async fn verify_up_to(
 /// # Errors
 /// When it cannot be read.
 pub async fn digest(stored: impl AsyncRead + Unpin) -> Result<(u64, String), Error> {
-    let mut tee = Tee { inner: stored, hasher: Sha256::new(), bytes: 0 };
+    let mut tee = Tee { inner: stored, hasher: Sha256::default(), bytes: 0 };
     let mut reader = BufReader::with_capacity(BUFFER, &mut tee);
     tokio::io::copy_buf(&mut reader, &mut tokio::io::sink()).await.map_err(read_error)?;
     Ok((tee.bytes, hex(&tee.hasher.finalize())))

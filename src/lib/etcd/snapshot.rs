@@ -1,9 +1,6 @@
 //! Verifies a snapshot while it streams. etcd appends the SHA-256 of the database (32 bytes).
 
-pub use etcd_operator_types::hex;
-use ring::digest::{Context, SHA256};
-
-const TRAILER: usize = 32;
+use etcd_operator_types::{Sha256, hex};
 
 /// The destination of a snapshot.
 pub type Out<'a> = dyn tokio::io::AsyncWrite + Send + Unpin + 'a;
@@ -20,16 +17,11 @@ pub struct DigestMismatch {
 }
 
 /// Hashes all but the last 32 bytes of a stream.
+#[derive(Default)]
 pub struct TrailingDigest {
-    hasher: Context,
+    hasher: Sha256,
     tail: Vec<u8>,
     bytes: u64,
-}
-
-impl Default for TrailingDigest {
-    fn default() -> Self {
-        Self { hasher: Context::new(&SHA256), tail: Vec::new(), bytes: 0 }
-    }
 }
 
 impl TrailingDigest {
@@ -43,7 +35,7 @@ impl TrailingDigest {
     pub fn update(&mut self, chunk: &[u8]) {
         self.bytes += chunk.len() as u64;
         self.tail.extend_from_slice(chunk);
-        let surplus = self.tail.len().saturating_sub(TRAILER);
+        let surplus = self.tail.len().saturating_sub(Sha256::LENGTH);
         self.hasher.update(self.tail.drain(..surplus).as_slice());
     }
 
@@ -52,9 +44,9 @@ impl TrailingDigest {
     /// # Errors
     /// When the stream was truncated or altered.
     pub fn finish(self) -> Result<(u64, String), DigestMismatch> {
-        let digest = self.hasher.finish();
-        if self.tail.as_slice() == digest.as_ref() {
-            return Ok((self.bytes, hex(digest.as_ref())));
+        let digest = self.hasher.finalize();
+        if self.tail.as_slice() == digest {
+            return Ok((self.bytes, hex(&digest)));
         }
         Err(DigestMismatch { bytes: self.bytes })
     }
@@ -62,8 +54,6 @@ impl TrailingDigest {
 
 #[cfg(test)]
 mod tests {
-    use sha2::{Digest as _, Sha256};
-
     use super::*;
 
     fn stream(body: &[u8]) -> Vec<u8> {

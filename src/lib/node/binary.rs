@@ -15,8 +15,7 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_types::hex;
-use sha2::{Digest, Sha256};
+use etcd_operator_types::{Sha256, hex};
 use tokio::task::JoinHandle;
 
 use crate::files::{Stamp, remove_if_there, stamp, sync_parent, temporary, write_from};
@@ -75,7 +74,7 @@ pub fn keep_previous(installed: &Path, previous: &Path) -> io::Result<()> {
 /// When it cannot be read.
 pub fn sha256(path: &Path) -> io::Result<String> {
     let mut file = File::open(path)?;
-    let mut hash = Sha256::new();
+    let mut hash = Sha256::default();
     let mut buffer = vec![0; 1 << 16];
     loop {
         match file.read(&mut buffer)? {

@@ -16,12 +16,14 @@ pub mod identity;
 pub mod kubeadm;
 pub mod order;
 pub mod peers;
+pub mod proc;
 pub mod quorum;
 pub mod recover;
 pub mod relay;
 pub mod render;
 pub mod sockets;
 pub mod state_file;
+pub mod systemd;
 
 /// The default size limit of the archive, in bytes. It holds several full databases, since etcd's
 /// quota is 2 to 8 GiB.

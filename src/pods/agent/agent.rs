@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use etcd_operator_backup::Identities;
+use etcd_operator_node::proc::mount_source;
 use etcd_operator_types::names::KEYS_ROOT;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::args::AgentArgs;
+use crate::host::Host;
 use crate::host::binary::BinaryHashes;
-use crate::host::{Host, mounts};
 
 /// One running agent.
 pub(crate) struct Agent {
@@ -38,7 +39,7 @@ impl Agent {
     pub(crate) fn new(args: AgentArgs, host: Arc<dyn Host>) -> Arc<Self> {
         let hashes = BinaryHashes::new(args.keeper_binary.clone());
         Arc::new(Self {
-            keys_source: mounts::source(&args.proc, KEYS_ROOT),
+            keys_source: mount_source(&args.proc, KEYS_ROOT.as_ref()),
             args,
             host,
             hashes,

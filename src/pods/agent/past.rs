@@ -9,10 +9,11 @@ use etcd_operator_backup::{Bucket, DiskReserve, Identities, Location, Store};
 use etcd_operator_client::clock;
 use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::contract::{Order, Paths};
-use etcd_operator_node::files;
 use etcd_operator_node::host::has_address;
+use etcd_operator_node::{files, proc};
 use etcd_operator_past::pod::{Prepared, Request, Source};
 use etcd_operator_past::{Answer, Question, write_database, write_past};
+use etcd_operator_types::Bytes;
 
 use crate::args::AgentArgs;
 use crate::host::endpoint;
@@ -41,10 +42,10 @@ pub enum PastError {
     #[error("no client certificate: {0}")]
     NoCertificate(#[source] std::io::Error),
     #[error(
-        "the node has {has} MiB of memory available, and {needs} MiB are needed; free memory on \
+        "the node has {has} of memory available, and {needs} are needed; free memory on \
          it, and try again"
     )]
-    NoMemory { has: u64, needs: u64 },
+    NoMemory { has: Bytes, needs: Bytes },
     #[error("the recording is not current: {0}")]
     NotCurrent(#[source] etcd_operator_backup::Error),
     #[error(transparent)]
@@ -72,11 +73,11 @@ type Result<T> = std::result::Result<T, PastError>;
 pub async fn prepare_past(agent: &AgentArgs, request: &str) -> Result<()> {
     let request: Request = serde_json::from_str(request).map_err(PastError::Request)?;
     let needed = match request.question {
-        Question::At(_) | Question::Deletion(_) => LEAST_MEMORY,
+        Question::At(_) => LEAST_MEMORY,
         Question::Changes(_) | Question::Undo(..) => LEAST_FOR_VERSIONS,
         Question::Summary(..) => 0,
     };
-    check_memory(&std::fs::read_to_string("/proc/meminfo")?, needed)?;
+    check_memory(proc::available_memory(), needed)?;
     let dir = &request.dir;
     let paths = agent.paths(&request.cluster);
     let database = dir.join("etcd/member/snap/db");
@@ -179,12 +180,9 @@ async fn receive_secrets(file: Option<&Path>) -> Result<(Identities, Option<Buck
 
 /// Checks the node's available memory. The scheduler cannot, because the control plane's pods
 /// request almost none.
-fn check_memory(meminfo: &str, needed: u64) -> Result<()> {
-    let line = meminfo.lines().find_map(|line| line.strip_prefix("MemAvailable:"));
-    let available =
-        line.and_then(|amount| amount.trim_end_matches("kB").trim().parse::<u64>().ok());
-    match available.map(|kib| kib << 10).filter(|bytes| *bytes < needed) {
-        Some(bytes) => Err(PastError::NoMemory { has: bytes >> 20, needs: needed >> 20 }),
+fn check_memory(available: Option<u64>, needed: u64) -> Result<()> {
+    match available.filter(|bytes| *bytes < needed) {
+        Some(bytes) => Err(PastError::NoMemory { has: Bytes(bytes), needs: Bytes(needed) }),
         None => Ok(()),
     }
 }
@@ -205,13 +203,8 @@ mod tests {
 
     #[test]
     fn a_node_with_little_available_memory_is_refused() {
-        let check = |kib: u64| {
-            check_memory(
-                &format!("MemFree:           1024 kB\nMemAvailable:  {kib:>8} kB\n"),
-                LEAST_MEMORY,
-            )
-        };
-        assert!(check(LEAST_MEMORY >> 10).is_ok());
-        assert!(check(100 << 10).unwrap_err().to_string().contains("has 100 MiB"));
+        let check = |bytes| check_memory(Some(bytes), LEAST_MEMORY);
+        assert!(check(LEAST_MEMORY).is_ok());
+        assert!(check(100 << 20).unwrap_err().to_string().contains("has 100.0 MiB"));
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberStatus, Role};
 use etcd_operator_client::clock;
+use etcd_operator_node::proc::mount_source;
 use etcd_operator_types::names::KEYS_ROOT;
 use kube::ResourceExt as _;
 use tokio::sync::Notify;
@@ -221,7 +222,7 @@ pub(crate) fn check_mounts(agent: &Agent) -> Result<(), AgentError> {
     let of_keys = ca_keys::mounts(args);
     let mut mounts = mounts.into_iter().chain(&adopted).chain(&of_keys);
     let deleted = mounts.find(|path| is_deleted(path)).map(PathBuf::as_path);
-    let keys_source = host::mounts::source(&args.proc, KEYS_ROOT);
+    let keys_source = mount_source(&args.proc, Path::new(KEYS_ROOT));
     let is_moved = keys_source.is_some() && keys_source != agent.keys_source;
     let Some(path) = deleted.or(is_moved.then_some(Path::new(KEYS_ROOT))) else { return Ok(()) };
     tracing::error!(

@@ -149,7 +149,8 @@ pub(crate) fn process(proc: &Path, pid: i32, parent: i32, arguments: &[&str]) {
         arguments.iter().map(|argument| format!("{argument}\0")).collect::<String>(),
     )
     .unwrap();
-    std::fs::write(dir.join("stat"), format!("{pid} (a (b) c) S {parent} 1 1 0 -1")).unwrap();
+    let other_fields = " 0".repeat(48);
+    std::fs::write(dir.join("stat"), format!("{pid} (a (b) c) S {parent}{other_fields}")).unwrap();
 }
 
 /// The order on disk.

@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use etcd_operator_node::host::open_files_limit;
+use etcd_operator_types::Sha256;
 use rustls::{CertificateError, Error};
-use sha2::{Digest as _, Sha256};
 use tokio::net::TcpStream;
 
 use crate::lock;

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use ring::digest::SHA256;
 use serde_json::json;
-use sha2::{Digest, Sha256};
 
 use crate::binaries::Programs;
 use crate::cmd::{progress, run, wait_for};
@@ -21,7 +21,7 @@ const VERSION: &str = "2";
 /// SHA-256 as hex.
 #[must_use]
 pub fn digest(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(ring::digest::digest(&SHA256, bytes))
 }
 
 struct Image<'a> {

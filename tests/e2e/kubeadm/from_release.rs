@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::{API_PORT, OPERATOR_IMAGE};
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::{Sha256, hex};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use crate::rebuild::encrypted_cluster;
 use crate::support::Fixture;

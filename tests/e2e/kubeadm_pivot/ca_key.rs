@@ -4,7 +4,7 @@ use std::process::Command;
 
 use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::hex;
 
 use super::page::{Admin, LIMIT};
 use crate::support::objects::kubectl;
@@ -79,7 +79,7 @@ pub fn assert_new_controllers_end_an_alarm(admin: &Admin, nodes: &[Node]) {
         node,
         &format!(
             "cd /{OPERATOR}/pki
-             curl -fsS --cacert ca.crt --cert client.crt --key client.key \
+             /usr/bin/curl -fsS --cacert ca.crt --cert client.crt --key client.key \
                https://127.0.0.1:2382/v3/maintenance/alarm \
                -d '{{\"action\": \"ACTIVATE\", \"alarm\": \"NOSPACE\", \"memberID\": \"{member}\"}}'"
         ),

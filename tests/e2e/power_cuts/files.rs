@@ -4,9 +4,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_etcd::yaml;
+use etcd_operator_types::{Sha256, hex};
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
 use crate::support::Fixture;
 
@@ -32,8 +32,9 @@ fn is_whole(file: &Path, binary: &Path) -> bool {
     let (name, content) = (file.file_name().unwrap().to_str().unwrap(), fs::read(file).unwrap());
     match name.rsplit('.').next().unwrap() {
         "json" => serde_json::from_slice::<Value>(&content).is_ok(),
-        "yaml" | "exchange" => serde_yaml_ng::from_slice::<Value>(&content)
-            .is_ok_and(|pod| pod["spec"]["containers"].is_array()),
+        "yaml" | "exchange" => {
+            yaml::decode(&content).is_ok_and(|pod| pod["spec"]["containers"].is_array())
+        }
         "crt" | "csr" | "key" => content.trim_ascii_end().ends_with(b"-----"),
         "keeper" | "relay" => content == fs::read(binary).unwrap(),
         // A snapshot ends with its SHA-256.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
+use etcd_operator_types::Sha256;
 use etcd_operator_witness::ledger::{Audit, Ledger};
-use sha2::{Digest as _, Sha256};
 use tokio::runtime::Runtime;
 
 use super::files;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::{ApiServerEtcd, Options};
-use etcd_operator_etcd::snapshot::hex;
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::{Sha256, hex};
 
 use crate::support::backups::{assert_has_backup, create_marker, until_nodes_record_changes};
 use crate::support::objects::{get, status};
@@ -58,7 +57,7 @@ fn an_upgrade_restarts_no_member_and_a_restore_does_not_undo_it() {
     let controller = || get(&fixture, "deployment", "etcd-operator-controller")["spec"].take();
     let upgraded = controller();
     let restore = ["restore", "default", "--to", &moment, "--may-lose-writes"];
-    fixture.plugin(&restore, 0, &["is restored", "image: as before"]);
+    fixture.plugin(&restore, 0, &["is restored"]);
     assert_has_backup(&fixture);
     assert_eq!(controller(), upgraded);
 }

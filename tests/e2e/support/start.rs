@@ -9,7 +9,7 @@ use etcd_operator_bed::{
     ApiServerEtcd, Bed, Family, Installer, Layout, Operator, Options, TestBed, binaries, down,
     wait_for_lock,
 };
-use sha2::{Digest, Sha256};
+use etcd_operator_types::{Sha256, hex};
 
 use super::Fixture;
 
@@ -228,7 +228,7 @@ fn by_kubeadm(nodes: u8) -> Options {
 /// and the manifests of an installed operator.
 fn fingerprint(options: &Options, operator: Option<&Path>) -> String {
     let layout = Layout::find(None).unwrap();
-    let mut digest = Sha256::new();
+    let mut digest = Sha256::default();
     digest.update(format!("{options:?}"));
     let mut folders = vec!["tests/bed/src", "tests/bed/src/kubeadm"];
     if let Some(binary) = operator {
@@ -243,5 +243,5 @@ fn fingerprint(options: &Options, operator: Option<&Path>) -> String {
         files.sort();
         files.iter().filter(|f| f.is_file()).for_each(|f| digest.update(std::fs::read(f).unwrap()));
     }
-    digest.finalize().iter().take(6).map(|b| format!("{b:02x}")).collect()
+    hex(&digest.finalize()[..6])
 }

@@ -74,7 +74,7 @@ async fn a_key_travels_encrypted_and_is_deleted_only_beside_the_one_that_signs()
     let secret_line = old_key.lines().nth(2).unwrap();
     let readable = serde_json::to_string(&status).unwrap();
     assert!(!readable.contains(secret_line));
-    assert!(!readable.contains(&etcd_operator_etcd::snapshot::hex(secret_line.as_bytes())));
+    assert!(!readable.contains(&etcd_operator_types::hex(secret_line.as_bytes())));
 
     let mislabeled = json!({"request": request(&new), "ciphertext": keys.outgoing[0].ciphertext});
     assert_eq!(cp2.order(json!({"incoming": [mislabeled]})).await.0.held.len(), 0);

@@ -3,8 +3,8 @@
 use std::fs;
 
 use etcd_operator_api::member::{EtcdMember, EtcdMemberSpec, RestoreStep, Role};
+use etcd_operator_types::Sha256;
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use super::harness::{Bed, CLUSTER, NAMESPACE};
 use super::{MEMBER, seat, spec};

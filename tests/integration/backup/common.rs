@@ -7,8 +7,7 @@ use etcd_operator_backup::{ClusterLineage, Listing, Name, Request, SpaceCheck, S
 use etcd_operator_etcd::client::{HashKv, HeldWatch, MemberStatus, Members, Snapshot};
 use etcd_operator_etcd::dial::{Answer, Endpoint, Out};
 use etcd_operator_etcd::error::EtcdError;
-use etcd_operator_types::{ClusterId, MemberId, Timestamp};
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::{ClusterId, MemberId, Sha256, Timestamp};
 use tokio::io::AsyncWriteExt as _;
 
 /// A disk without free space.

@@ -9,8 +9,7 @@ use etcd_operator_backup::{
     Retention, SpaceCheck, SpaceError, Store, prune, take, verify,
 };
 use etcd_operator_etcd::client::MemberStatus;
-use etcd_operator_types::ClusterId;
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::{ClusterId, Sha256};
 
 use super::common::{FakeEtcd, at, backup_name, own_lineage, request, run_ids};
 

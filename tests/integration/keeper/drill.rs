@@ -4,8 +4,8 @@ use std::fs;
 use std::process::Command;
 
 use etcd_operator_node::contract::{DrillReport, Restored};
+use etcd_operator_types::Sha256;
 use rustix::process::Signal;
-use sha2::{Digest as _, Sha256};
 
 use super::common::{Bed, Node, etcd_bin, kill, wait_for};
 

@@ -8,8 +8,8 @@ use etcd_client::MemberAddOptions;
 use etcd_operator_etcd::restore::{self, NewCluster, REVISION_BUMP, Restore, Revision};
 use etcd_operator_salvage::{Input, salvage};
 use etcd_operator_test_etcd::temp_dir;
+use etcd_operator_types::Sha256;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
 use super::cuts::{Source, served};
 use super::etcd::{Keys, Program, Users};

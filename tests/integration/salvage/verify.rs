@@ -5,7 +5,7 @@
 use std::fs;
 
 use etcd_operator_test_etcd::temp_dir;
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::Sha256;
 
 use super::cuts::served;
 use super::etcd::Program;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use etcd_operator_etcd::client::{HashKv, HeldWatch, Member, MemberStatus, Members, Snapshot};
 use etcd_operator_etcd::dial::{Answer, Endpoint, Out};
 use etcd_operator_etcd::error::{ErrorKind, EtcdError};
-use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_model::raft::{ProcessState, QUOTA_MIB, Refusal};
 use etcd_operator_model::{BOOT, Ms, World, checks, raft};
-use etcd_operator_types::{ClusterId, MemberId};
+use etcd_operator_types::{ClusterId, MemberId, hex};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::api_server::Store;

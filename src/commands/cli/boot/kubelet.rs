@@ -8,13 +8,11 @@ use std::process::Command;
 
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_node::host::has_address;
+use etcd_operator_node::systemd::drop_ins;
 
-/// systemd reads the drop-ins in the order of their names, and the environment files override them.
-const DROP_INS: &str = "/etc/systemd/system/kubelet.service.d";
+/// The environment files override the service's drop-ins.
 const DEBIAN_ENVIRONMENT: &str = "/etc/default/kubelet";
 const RPM_ENVIRONMENT: &str = "/etc/sysconfig/kubelet";
-/// The drop-in of kubeadm's package, which names the environment file that the service reads.
-const PACKAGED_DROP_IN: &str = "/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf";
 /// `kubeadm init` and `kubeadm join` write this file. The service's own flags override its flags.
 const KUBEADM_FLAGS: &str = "/var/lib/kubelet/kubeadm-flags.env";
 const EXTRA_ARGS: &str = "KUBELET_EXTRA_ARGS=";
@@ -37,17 +35,12 @@ struct Line {
 impl Settings {
     /// The settings of the kubelet's service.
     pub(super) fn of_service(node: &AgentArgs) -> Self {
-        let drop_ins = fs::read_dir(node.local_path(Path::new(DROP_INS))).into_iter().flatten();
-        let on_node = |entry: fs::DirEntry| Path::new(DROP_INS).join(entry.file_name());
-        let mut files = Vec::from_iter(drop_ins.flatten().map(on_node));
-        files.retain(|file| file.extension().is_some_and(|extension| extension == "conf"));
-        files.sort();
-        files.extend([DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].map(PathBuf::from));
-        let lines = Vec::from_iter(files.iter().flat_map(|file| read_lines(node, file)));
+        let mut files = drop_ins("kubelet", |path| node.local_path(Path::new(path)));
+        files.extend([DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].map(String::from));
+        let lines = Vec::from_iter(files.iter().flat_map(|file| read_lines(node, Path::new(file))));
 
-        let packaged = read_lines(node, Path::new(PACKAGED_DROP_IN));
-        let is_named =
-            |file: &&str| lines.iter().chain(&packaged).any(|line| line.text.contains(*file));
+        // The drop-in of kubeadm's package names the environment file that the service reads.
+        let is_named = |file: &&str| lines.iter().any(|line| line.text.contains(*file));
         let exists = |file: &&str| node.local_path(Path::new(file)).exists();
         let candidates = || [DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].into_iter();
         let found = candidates().find(is_named).or_else(|| candidates().find(exists));
@@ -165,6 +158,8 @@ mod tests {
 
     use super::*;
 
+    const OWN_DROP_IN: &str = "/etc/systemd/system/kubelet.service.d/20-own.conf";
+    const PACKAGED_DROP_IN: &str = "/usr/lib/systemd/system/kubelet.service.d/10-kubeadm.conf";
     const WANTED: [u8; 4] = [192, 0, 2, 7];
 
     fn node_with(files: &[(&str, &str)]) -> (TempDir, AgentArgs) {
@@ -203,10 +198,9 @@ mod tests {
 
     #[test]
     fn no_command_is_printed_that_would_drop_the_administrators_flags() {
-        let drop_in = format!("{DROP_INS}/20-own.conf");
         for (file, content, verb) in [
             (DEBIAN_ENVIRONMENT, "KUBELET_EXTRA_ARGS=--max-pods=50", "Add"),
-            (drop_in.as_str(), "Environment=\"KUBELET_EXTRA_ARGS=--v=2\"", "Add"),
+            (OWN_DROP_IN, "Environment=\"KUBELET_EXTRA_ARGS=--v=2\"", "Add"),
             (RPM_ENVIRONMENT, "KUBELET_EXTRA_ARGS=--node-ip=192.0.2.9", "Change"),
         ] {
             let (_root, node) = node_with(&[(file, content)]);

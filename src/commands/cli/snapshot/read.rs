@@ -9,8 +9,9 @@ use std::time::Duration;
 use etcd_operator_backup::{Address, DiskReserve, Identities, Location, Progress, Stage, Transfer};
 use etcd_operator_client::clock;
 use etcd_operator_command::moment::To;
-use etcd_operator_command::output::{errln, size, style};
+use etcd_operator_command::output::{errln, style};
 use etcd_operator_etcd::db::Db;
+use etcd_operator_types::Bytes;
 use indicatif::{ProgressBar, ProgressDrawTarget};
 
 use super::error::SnapshotError;
@@ -102,7 +103,7 @@ async fn redraw(first_verb: &'static str, progress: Arc<Progress>) {
             continue;
         }
         let verb = if matches!(stage, Stage::Reading) { first_verb } else { "verified" };
-        let text = format!("{} of {} {verb}", size(done), size(total));
+        let text = format!("{} of {} {verb}", Bytes(done), Bytes(total));
         if bar.is_hidden() {
             errln!("{text} ({}%)", (done.saturating_mul(100) / total).min(100));
         } else {

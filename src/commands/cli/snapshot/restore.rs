@@ -10,10 +10,11 @@ use etcd_operator_backup::{
 use etcd_operator_command::identity::IdentityFlag;
 use etcd_operator_command::location::{AddressParser, BucketCaFlag};
 use etcd_operator_command::moment::{HistoryFlag, To};
-use etcd_operator_command::output::{errln, say, size};
+use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::runtime::IN_DOUBT;
 use etcd_operator_etcd::db::{Db, DbError, revision_of};
 use etcd_operator_etcd::restore;
+use etcd_operator_types::Bytes;
 use tokio::sync::oneshot;
 
 use super::error::SnapshotError;
@@ -113,7 +114,7 @@ impl Restore {
         say!(
             "{}: restored {} into a new cluster; SHA-256 of the database {sha256}",
             data_dir.display(),
-            size(bytes)
+            Bytes(bytes)
         );
         say!(
             "The new cluster starts at revision {revision}, as does each such restore of this backup. \

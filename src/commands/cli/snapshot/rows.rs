@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use etcd_operator_backup::history::Damage;
 use etcd_operator_backup::{Address, Backup, Listing, Manifest, Store, Verified};
-use etcd_operator_command::output::{self, Format, Output, errln, say, size, table};
+use etcd_operator_command::output::{self, Format, Output, errln, say, table};
+use etcd_operator_types::Bytes;
 use serde_json::{Value, json};
 
 /// A backup or snapshot.
@@ -80,8 +81,8 @@ pub(super) fn print(format: Format, rows: &[Row]) {
                     cell(|manifest| manifest.revision.to_string()),
                     cell(|manifest| manifest.etcd_version.clone()),
                     cell(|manifest| manifest.cluster_id.clone()),
-                    size(row.verified.bytes),
-                    size(row.verified.db_bytes),
+                    Bytes(row.verified.bytes).to_string(),
+                    Bytes(row.verified.db_bytes).to_string(),
                     row.history().unwrap_or_else(|| "?".to_owned()),
                     row.file.clone(),
                 ]

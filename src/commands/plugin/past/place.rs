@@ -19,6 +19,7 @@ use etcd_operator_command::moment::HistoryFlag;
 use etcd_operator_command::output::errln;
 use etcd_operator_past::pod::Source;
 use etcd_operator_types::names::CLUSTER_LABEL;
+use etcd_operator_types::{flags, text};
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodSpec, Secret};
 use kube::api::ListParams;
 use kube::{Api, ResourceExt as _};
@@ -184,17 +185,8 @@ impl Place {
 
     /// The values of one of the API server's flags.
     pub(super) fn flag(&self, name: &str) -> Vec<&str> {
-        let words = self.command();
-        let flag = format!("--{name}");
-        let mut values = Vec::new();
-        for (index, word) in words.iter().enumerate() {
-            match word.strip_prefix(&flag) {
-                Some("") => values.extend(words.get(index + 1)),
-                Some(rest) => values.extend(rest.strip_prefix('=')),
-                None => {}
-            }
-        }
-        values
+        let named = flags::parse(self.command()).into_iter().filter(|(flag, _)| *flag == name);
+        named.filter_map(|(_, value)| value).collect()
     }
 
     /// The prefix of the objects' keys.
@@ -330,8 +322,8 @@ async fn secret_keys(
     let api = Api::<Secret>::namespaced(session.client(), &cluster.namespace().unwrap_or_default());
     let unusable = |why: String| failed(format!("Secret {name}: {why}; or pass --identity FILE"));
     let secret = api.get(name).await.map_err(|error| unusable(error.to_string()))?;
-    let text = secret.data.and_then(|mut data| data.remove(BackupEncryption::SECRET_KEY));
-    let keys = String::from_utf8_lossy(&text.unwrap_or_default().0).parse::<Identities>();
+    let file = secret.data.and_then(|mut data| data.remove(BackupEncryption::SECRET_KEY));
+    let keys = text::decode(&file.unwrap_or_default().0).parse::<Identities>();
     keys.map_err(|error| unusable(error.to_string()))
 }
 

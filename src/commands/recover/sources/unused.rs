@@ -28,13 +28,21 @@ fn is_alternative(backup: &Evaluated, best: &Evaluated) -> bool {
         && (has_doubts || backup.source.revision > best.source.revision)
 }
 
+/// `quote` would put quotes around every `--name=value`, because of the `=`.
+fn quote_argument(argument: &str) -> String {
+    match argument.split_once('=') {
+        Some((flag, value)) => format!("{}={}", quote(flag), quote(value)),
+        None => quote(argument),
+    }
+}
+
 fn describe(backup: &Evaluated, subcommand: &str, args: &[String]) -> Option<String> {
     let mut words = vec![match backup.backup.as_ref()? {
         // Its signature is never printed.
         Address::Signed(_) => "PRESIGNED_URL".to_owned(),
         address @ (Address::Path(_) | Address::Bucket(_)) => quote(&address.to_string()),
     }];
-    words.extend(args.iter().map(|arg| quote(arg)));
+    words.extend(args.iter().map(String::as_str).map(quote_argument));
     words.extend(backup.selection.iter().cloned());
     Some(format!(
         "Not used: {}, which is verified up to revision {}. It overlaps the member's files too little \

@@ -7,16 +7,15 @@ use std::io::{self, BufReader, Read, Write as _};
 
 use bytes::Bytes;
 use etcd_operator_etcd::client::{Event, RecordHead};
-use etcd_operator_types::Timestamp;
+use etcd_operator_types::{Sha256, Timestamp};
 use prost::Message;
-use sha2::{Digest as _, Sha256};
 
 use super::tail::Tail;
 use crate::encryption::{ENCRYPTED, Identities};
 use crate::error::Error;
 use crate::stream::{LEVEL, WINDOW_LOG};
 
-/// The directory of the segments in a store. Earlier releases do not look into it.
+/// The directory of the segments in a store.
 pub(super) const DIRECTORY: &str = "history";
 const SUFFIX: &str = ".log.zst";
 /// Formats 1 and 2 have no segments.
@@ -102,7 +101,7 @@ struct Header {
     #[prost(string, tag = "2")]
     name: String,
     /// The digests of the last revisions before the segment, as its recorder saw them in etcd.
-    /// Releases up to 0.4.0 neither write nor read them.
+    /// Releases up to 0.4.0 wrote none (see `legacy`).
     #[prost(fixed32, repeated, tag = "3")]
     follows: Vec<u32>,
 }
@@ -156,12 +155,11 @@ impl Encoder {
             Header { format: FORMAT, name: segment.name(), follows: follows.digests.clone() };
         let bytes = entries.map(|entries| {
             let lengths = entries.iter().map(Message::encoded_len).chain([header.encoded_len()]);
-            (lengths.map(|length| size_of::<u32>() + length).sum::<usize>() + Sha256::output_size())
-                as u64
+            (lengths.map(|length| size_of::<u32>() + length).sum::<usize>() + Sha256::LENGTH) as u64
         });
         let mut out = zstd::Encoder::new(Vec::new(), LEVEL)?;
         out.set_pledged_src_size(bytes)?;
-        let mut encoder = Self { out, hasher: Sha256::new() };
+        let mut encoder = Self { out, hasher: Sha256::default() };
         encoder.add(&header)?;
         Ok(encoder)
     }
@@ -198,7 +196,7 @@ impl<'a> Reader<'a> {
         let mut decoder = zstd::Decoder::with_buffer(plain).map_err(torn)?;
         decoder.window_log_max(WINDOW_LOG).map_err(torn)?;
         let mut input = BufReader::new(decoder);
-        let mut hasher = Sha256::new();
+        let mut hasher = Sha256::default();
         let header: Header = message(&mut input, &mut hasher).map_err(torn)?;
         if header.format != FORMAT {
             let why = format!("has format {}, but this program reads {FORMAT}", header.format);
@@ -230,8 +228,8 @@ impl<'a> Reader<'a> {
         }
         // One more byte shows whether anything follows the digest.
         let mut digest = Vec::new();
-        input.take(Sha256::output_size() as u64 + 1).read_to_end(&mut digest).map_err(torn)?;
-        if *digest != *hasher.finalize() {
+        input.take(Sha256::LENGTH as u64 + 1).read_to_end(&mut digest).map_err(torn)?;
+        if digest != hasher.finalize() {
             return Err(segment.damaged("is damaged: its SHA-256 does not match").into());
         }
         Ok(())

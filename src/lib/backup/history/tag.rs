@@ -12,8 +12,7 @@
 //! 3fa94c01d27be86500000001    history 1 of the same family
 //! ```
 
-use etcd_operator_etcd::snapshot::hex;
-use sha2::{Digest as _, Sha256};
+use etcd_operator_types::{Sha256, hex};
 
 use crate::manifest::{ClusterLineage, Manifest};
 

@@ -11,8 +11,8 @@ use bytes::Bytes;
 use etcd_operator_etcd::client::Event;
 use etcd_operator_etcd::db::{Field, KeyValue};
 use etcd_operator_etcd::overlap::Overlap;
+use etcd_operator_types::Sha256;
 use prost::Message as _;
-use sha2::{Digest as _, Sha256};
 
 /// The number of revisions in a tail. One would not do: two histories may end in the same deletion.
 pub(super) const TAIL_LENGTH: i64 = 16;
@@ -41,7 +41,7 @@ pub(super) fn key_and_version(event: &Event) -> (Bytes, i64) {
 
 /// The digest of one revision. It is the same for the events of a watch and the records of a database.
 pub(super) fn digest(events: &[Event], detail: Detail) -> u32 {
-    let mut hasher = Sha256::new();
+    let mut hasher = Sha256::default();
     for event in events {
         hasher.update([u8::from(event.is_deletion)]);
         if event.is_deletion || detail == Detail::Outline {

@@ -7,9 +7,8 @@ use std::collections::BTreeMap;
 use std::io::{self, Read as _};
 use std::path::{Component, Path, PathBuf};
 
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::{Sha256, hex};
 use jiff::Timestamp;
-use sha2::{Digest as _, Sha256};
 
 use super::bundle::{Bundle, File};
 use super::version::{FORMAT, Sealed, Version};

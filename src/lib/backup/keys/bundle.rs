@@ -3,11 +3,10 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::{Sha256, hex};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use sha2::{Digest as _, Sha256};
 
 use super::component::{Component, Flag};
 use super::public_keys;
@@ -154,7 +153,7 @@ impl Bundle {
 
 /// The first half of a SHA-256 over a context and files, in hex.
 fn digest<'a>(context: &str, files: impl Iterator<Item = &'a File>) -> String {
-    let mut hasher = Sha256::new();
+    let mut hasher = Sha256::default();
     hasher.update(Sha256::digest(context));
     for file in files {
         hasher.update(Sha256::digest(file.path.as_os_str().as_encoded_bytes()));

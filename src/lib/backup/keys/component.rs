@@ -7,6 +7,8 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_etcd::yaml;
+use etcd_operator_types::flags;
+use etcd_operator_types::json::{items, optional_text, text};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -138,17 +140,18 @@ impl Component {
 
     /// Reads the container of a pod that runs `program`, directly or through a wrapper.
     pub(super) fn of_pod(pod: &Value, program: &str) -> Option<Self> {
-        items(pod, "/spec/containers").find_map(|container| {
+        items(pod, "/spec/containers").iter().find_map(|container| {
             let words = command_line(container, program);
             let start = words.iter().position(|word| is_program(word, program));
             // The image's entry point may be the program.
-            let start = start.or((text(container, "/name") == Some(program)).then_some(0))?;
-            let mounts = items(container, "/volumeMounts");
+            let start =
+                start.or((optional_text(container, "/name") == Some(program)).then_some(0))?;
+            let mounts = items(container, "/volumeMounts").iter();
             Some(Self {
-                image: Some(text(container, "/image")?.to_owned()),
+                image: Some(optional_text(container, "/image")?.to_owned()),
                 flags: parse_flags(words.get(start..)?),
                 mounts: mounts.filter_map(|mount| host_mount(pod, mount)).collect(),
-                env: items(container, "/env").filter_map(literal_variable).collect(),
+                env: items(container, "/env").iter().filter_map(literal_variable).collect(),
                 volumes: Vec::new(),
             })
         })
@@ -169,7 +172,7 @@ fn is_program(word: &str, program: &str) -> bool {
 /// A container's command and arguments. A shell script that starts `program` is split into words.
 fn command_line<'a>(container: &'a Value, program: &str) -> Vec<&'a str> {
     let mut words = Vec::new();
-    let arguments = items(container, "/command").chain(items(container, "/args"));
+    let arguments = items(container, "/command").iter().chain(items(container, "/args"));
     for argument in arguments.filter_map(Value::as_str) {
         if argument.split_whitespace().any(|word| is_program(word, program)) {
             words.extend(argument.split_whitespace().filter(|word| *word != "\\"));
@@ -180,51 +183,34 @@ fn command_line<'a>(container: &'a Value, program: &str) -> Vec<&'a str> {
     words
 }
 
-/// Reads `--name=value`, `--name value` and `--name`. Kubernetes takes `_` in a name for `-`.
+/// Kubernetes takes `_` in a name for `-`.
 fn parse_flags(words: &[&str]) -> Vec<Flag> {
-    let mut flags = Vec::new();
-    let mut words = words.iter().copied().peekable();
-    while let Some(word) = words.next() {
-        let flag = word.trim_start_matches('-');
-        if flag == word || flag.is_empty() {
-            continue;
-        }
-        let (name, value) = match flag.split_once('=') {
-            Some(parts) => parts,
-            None => (flag, words.next_if(|next| !next.starts_with('-')).unwrap_or("true")),
-        };
-        flags.push(Flag { name: name.replace('_', "-"), value: value.to_owned() });
-    }
-    flags
+    let all = flags::parse(words.iter().copied()).into_iter().map(|(name, value)| Flag {
+        name: name.replace('_', "-"),
+        value: value.unwrap_or("true").to_owned(),
+    });
+    all.collect()
 }
 
 fn host_mount(pod: &Value, mount: &Value) -> Option<Mount> {
-    let name = text(mount, "/name")?;
-    let volume = items(pod, "/spec/volumes").find(|volume| text(volume, "/name") == Some(name))?;
-    let sub_path = text(mount, "/subPath").unwrap_or_default();
-    let path_type = text(volume, "/hostPath/type").filter(|_| sub_path.is_empty());
+    let name = optional_text(mount, "/name")?;
+    let volume = items(pod, "/spec/volumes")
+        .iter()
+        .find(|volume| optional_text(volume, "/name") == Some(name))?;
+    let sub_path = text(mount, "/subPath");
+    let path_type = optional_text(volume, "/hostPath/type").filter(|_| sub_path.is_empty());
     Some(Mount {
         name: name.to_owned(),
-        host_path: normalize(&Path::new(text(volume, "/hostPath/path")?).join(sub_path)),
-        mount_path: normalize(Path::new(text(mount, "/mountPath")?)),
+        host_path: normalize(&Path::new(optional_text(volume, "/hostPath/path")?).join(sub_path)),
+        mount_path: normalize(Path::new(optional_text(mount, "/mountPath")?)),
         read_only: mount.get("readOnly") == Some(&Value::Bool(true)),
         path_type: path_type.map(str::to_owned),
     })
 }
 
 fn literal_variable(variable: &Value) -> Option<Flag> {
-    let name = text(variable, "/name")?.to_owned();
-    Some(Flag { name, value: text(variable, "/value")?.to_owned() })
-}
-
-/// The elements of the array at a JSON pointer.
-pub(super) fn items<'a>(value: &'a Value, pointer: &str) -> std::slice::Iter<'a, Value> {
-    value.pointer(pointer).and_then(Value::as_array).map(|array| array.iter()).unwrap_or_default()
-}
-
-/// The string at a JSON pointer.
-pub(super) fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
-    value.pointer(pointer)?.as_str()
+    let name = optional_text(variable, "/name")?.to_owned();
+    Some(Flag { name, value: optional_text(variable, "/value")?.to_owned() })
 }
 
 /// Parses JSON or the first document of YAML. The parser's error is dropped, as it may quote a key.

@@ -10,8 +10,8 @@ use std::path::Path;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use etcd_operator_types::Sha256;
 use serde::Serialize;
-use sha2::{Digest as _, Sha256};
 
 use super::at_rest::{EncryptionConfig, Unreadable, unreadable_snapshot};
 use super::bundle::{Bundle, CA_FLAGS, ENCRYPTION_FLAG, File};

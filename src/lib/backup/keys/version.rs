@@ -5,10 +5,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::{Sha256, hex};
 use jiff::Timestamp;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use sha2::{Digest as _, Sha256};
 
 use super::bundle::Unsaved;
 use crate::error::Error;

@@ -6,6 +6,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use procfs_core::FromRead as _;
+use procfs_core::process::{MountInfo, MountInfos};
+
 use super::host::Host;
 
 /// The kubelet keeps a Secret in `pods/UID/volumes/PLUGIN/NAME`, with one of these plugins.
@@ -20,25 +23,16 @@ pub(super) struct Volume {
     pub(super) on_node: PathBuf,
 }
 
-/// A line of `/proc/PID/mountinfo`.
-struct Entry<'a> {
-    device: &'a str,
-    /// The part of the file system that is mounted.
-    root: &'a Path,
-    mount_point: &'a Path,
-}
-
 /// The volumes of the container with this `mountinfo`, if its pod is in `kube-system` and mounts a
 /// Secret. A pod elsewhere may serve another cluster. A static pod mounts no Secret, so one that has
 /// just lost its manifest does not count either.
 pub(super) fn of_system_pod(host: Host<'_>, mountinfo: &str) -> Option<Vec<Volume>> {
-    let node_table = fs::read_to_string(host.root.join("proc/1/mountinfo")).ok()?;
-    let node_mounts: Vec<_> = node_table.lines().filter_map(parse_entry).collect();
-    let volumes: Vec<_> = mountinfo
-        .lines()
-        .filter_map(parse_entry)
+    let node_mounts = MountInfos::from_file(host.root.join("proc/1/mountinfo")).ok()?;
+    let volumes: Vec<_> = MountInfos::from_read(mountinfo.as_bytes())
+        .ok()?
+        .iter()
         .filter(|mount| mount.mount_point != Path::new("/"))
-        .filter_map(|mount| find_on_node(&mount, &node_mounts))
+        .filter_map(|mount| find_on_node(mount, &node_mounts))
         .collect();
     let uid = volumes.iter().find_map(pod_of_secret)?;
     let is_system_pod = fs::read_dir(host.locate(Path::new(POD_LOGS))?)
@@ -49,20 +43,12 @@ pub(super) fn of_system_pod(host: Host<'_>, mountinfo: &str) -> Option<Vec<Volum
     is_system_pod.then_some(volumes)
 }
 
-fn parse_entry(line: &str) -> Option<Entry<'_>> {
-    let mut fields = line.split(' ').skip(2);
-    Some(Entry {
-        device: fields.next()?,
-        root: Path::new(fields.next()?),
-        mount_point: Path::new(fields.next()?),
-    })
-}
-
-fn find_on_node(mount: &Entry<'_>, node_mounts: &[Entry<'_>]) -> Option<Volume> {
-    node_mounts.iter().filter(|other| other.device == mount.device).find_map(|other| {
-        let mut on_node = other.mount_point.to_owned();
-        on_node.extend(mount.root.strip_prefix(other.root).ok()?);
-        Some(Volume { in_container: mount.mount_point.to_owned(), on_node })
+fn find_on_node(mount: &MountInfo, node_mounts: &MountInfos) -> Option<Volume> {
+    let is_same_device = |other: &&MountInfo| other.majmin == mount.majmin;
+    node_mounts.iter().filter(is_same_device).find_map(|other| {
+        let mut on_node = other.mount_point.clone();
+        on_node.extend(Path::new(&mount.root).strip_prefix(&other.root).ok()?);
+        Some(Volume { in_container: mount.mount_point.clone(), on_node })
     })
 }
 

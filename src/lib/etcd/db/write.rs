@@ -7,11 +7,10 @@ use std::fs::File;
 use std::io::{self, BufWriter, Read as _, Seek as _, Write as _};
 use std::os::unix::fs::FileExt as _;
 
-use ring::digest::{Context, Digest, SHA256};
+use etcd_operator_types::{Sha256, hex};
 
 use super::format::{BRANCH, BUCKET, HEADER, LEAF, MAGIC, META, NO_FREE_LIST, VERSION};
 use super::meta::checksum;
-use crate::snapshot::hex;
 
 const PAGE: usize = 4096;
 const BUFFER: usize = 256 << 10;
@@ -96,9 +95,9 @@ impl Writer {
             let digest = digest_of(&file);
             sync.join().map_err(|_| io::Error::other("the sync was interrupted"))?.and(digest)
         })?;
-        file.write_all(digest.as_ref())?;
+        file.write_all(&digest)?;
         file.sync_all()?;
-        Ok((size + digest.as_ref().len() as u64, hex(digest.as_ref())))
+        Ok((size + digest.len() as u64, hex(&digest)))
     }
 
     fn add(&mut self, height: usize, name: Vec<u8>, value: Vec<u8>) -> io::Result<()> {
@@ -172,14 +171,14 @@ impl Writer {
     }
 }
 
-fn digest_of(mut file: &File) -> io::Result<Digest> {
+fn digest_of(mut file: &File) -> io::Result<[u8; Sha256::LENGTH]> {
     file.rewind()?;
-    let mut hasher = Context::new(&SHA256);
+    let mut hasher = Sha256::default();
     let mut buffer = vec![0; BUFFER];
     while let read @ 1.. = file.read(&mut buffer)? {
         hasher.update(buffer.get(..read).unwrap_or_default());
     }
-    Ok(hasher.finish())
+    Ok(hasher.finalize())
 }
 
 fn header(id: u64, flags: u16, count: u16, overflow: u32) -> Vec<u8> {

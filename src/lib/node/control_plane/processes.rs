@@ -130,10 +130,7 @@ pub fn process_ids(proc: &Path) -> impl Iterator<Item = u32> {
 
 /// The parent of the process with this directory, or `None` if the process has exited or is hidden.
 pub fn parent_id(dir: &Path) -> Option<u32> {
-    let stat = std::fs::read_to_string(dir.join("stat")).ok()?;
-    // The format is `pid (name) state ppid ...`, and the name may contain any character.
-    let (_, after_name) = stat.rsplit_once(')')?;
-    after_name.split_ascii_whitespace().nth(1)?.parse().ok()
+    crate::proc::stat(dir).ok()?.ppid.try_into().ok()
 }
 
 /// The command line of the process with this directory. It is empty if the process has exited.

@@ -3,7 +3,7 @@
 
 use std::net::{Ipv4Addr, SocketAddr};
 
-use etcd_operator_types::{EtcdVersion, MinorVersion};
+use etcd_operator_types::{EtcdVersion, MinorVersion, flags};
 
 use super::listeners::{CLIENT, Listener, METRICS, PEER_URLS};
 use crate::contract::{EtcdSettings, Order};
@@ -39,15 +39,11 @@ pub enum Listeners {
 impl Arguments {
     /// Also accepts `--name value`.
     pub fn new<'a>(words: impl IntoIterator<Item = &'a str>) -> Self {
-        let mut arguments: Vec<String> = Vec::new();
-        for word in words.into_iter().filter(|word| *word != "--") {
-            let is_value = !word.starts_with('-') || word.parse::<i64>().is_ok();
-            match arguments.last_mut().filter(|last| !last.contains('=')) {
-                Some(name) if is_value => *name = format!("{name}={word}"),
-                _ => arguments.push(format!("--{}", word.trim_start_matches('-'))),
-            }
-        }
-        Self(arguments)
+        let joined = flags::parse(words).into_iter().map(|(name, value)| match value {
+            Some(value) => format!("--{name}={value}"),
+            None => format!("--{name}"),
+        });
+        Self(joined.collect())
     }
 
     /// The name of a flag's environment variable.

@@ -245,7 +245,7 @@ fn the_alarm_stays_while_any_database_is_full() {
     does(&o, defragments(3));
     // With a lower quota than the others have.
     (database(&mut o, id(3)).size, database(&mut o, id(3)).quota) = (300 * MIB, 310 * MIB);
-    holds(&o, HoldReason::DatabaseFull, "of the 310 MiB");
+    holds(&o, HoldReason::DatabaseFull, "of the 310.0 MiB");
     holds(&o, HoldReason::DatabaseFull, "on cp3 ");
     database(&mut o, id(3)).quota = 316 * MIB;
     does(&o, Step::DisarmNoSpace { member: id(1) });

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use sha2::{Digest, Sha256};
+use etcd_operator_types::Sha256;
 
 /// Enough for fifty clusters on a node. A full cache is cleared.
 const MAX_ENTRIES: usize = 1024;
@@ -30,7 +30,7 @@ impl<V: Clone> FileCache<V> {
     ) -> Result<V, E> {
         // A panic cannot leave the map half updated.
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let digest: [u8; 32] = Sha256::digest(content).into();
+        let digest = Sha256::digest(content);
         if let Some((_, value)) = lock().get(path).filter(|(known, _)| *known == digest) {
             return Ok(value.clone());
         }

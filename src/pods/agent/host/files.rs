@@ -6,9 +6,9 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::Path;
 
-pub(crate) use etcd_operator_etcd::snapshot::hex;
 use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::files::{remove_if_there, sync_parent};
+use etcd_operator_types::hex;
 
 use crate::problem::Problem;
 

@@ -12,7 +12,6 @@ mod handshake;
 pub(crate) mod helper_pod;
 pub(crate) mod key_dirs;
 pub(crate) mod kubeadm;
-pub(crate) mod mounts;
 pub(crate) mod processes;
 pub(crate) mod sockets;
 pub(crate) mod static_pods;

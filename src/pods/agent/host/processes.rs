@@ -8,6 +8,7 @@ use std::path::Path;
 
 use etcd_operator_node::boot::default_address;
 use etcd_operator_node::control_plane::{self, parent_id, process_ids, runs_program};
+use etcd_operator_node::proc::stat;
 use etcd_operator_types::url::{canonical, https};
 
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
@@ -103,10 +104,7 @@ pub struct Instance {
 
 impl Instance {
     fn of(proc: &Path, pid: i32) -> Option<Self> {
-        let stat = std::fs::read_to_string(proc.join(pid.to_string()).join("stat")).ok()?;
-        // The start time is the 22nd field, and the name before the third may contain anything.
-        let started = stat.rsplit_once(')')?.1.split_ascii_whitespace().nth(19)?.parse().ok()?;
-        Some(Self { pid, started })
+        Some(Self { pid, started: stat(&proc.join(pid.to_string())).ok()?.starttime })
     }
 
     pub(crate) fn runs(&self, proc: &Path) -> bool {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use etcd_operator_api::member::{ClientCount, OwnCount};
 pub(crate) use etcd_operator_node::sockets::Socket;
-use etcd_operator_node::sockets::{SocketState, covers, parse};
+use etcd_operator_node::sockets::{TcpState, covers, read_table};
 
 use crate::args::AgentArgs;
 use crate::problem::Problem;
@@ -24,7 +24,7 @@ pub(crate) fn clients(sockets: &[Socket], listeners: &[SocketAddr]) -> Vec<Clien
             let mut remotes = BTreeMap::new();
             let is_client = |socket: &&Socket| {
                 let local = socket.local;
-                socket.state == SocketState::Established
+                socket.state == TcpState::Established
                     && local.port() == listener.port()
                     && (listens_on_all_addresses
                         || local.ip() == listener.ip()
@@ -50,7 +50,7 @@ pub(crate) fn operator_connections(
         .map(|to| {
             let mut locals = BTreeMap::new();
             let is_operators = |socket: &&Socket| {
-                socket.state == SocketState::Established
+                socket.state == TcpState::Established
                     && socket.remote == *to
                     && (socket.uid == controller_uid || inodes.contains(&socket.inode))
             };
@@ -64,9 +64,7 @@ pub(crate) fn operator_connections(
 
 /// The socket that listens on the address, or on its port on all addresses.
 pub(crate) fn listener<'a>(sockets: &'a [Socket], address: &SocketAddr) -> Option<&'a Socket> {
-    sockets
-        .iter()
-        .find(|socket| socket.state == SocketState::Listen && covers(socket.local, *address))
+    sockets.iter().find(|socket| socket.state == TcpState::Listen && covers(socket.local, *address))
 }
 
 /// All TCP sockets of the node.
@@ -74,8 +72,8 @@ pub(crate) fn read(args: &AgentArgs) -> Result<Vec<Socket>, Problem> {
     let mut all = Vec::new();
     for name in ["net/tcp", "net/tcp6"] {
         let path = args.proc.join(name);
-        match std::fs::read_to_string(&path) {
-            Ok(text) => all.extend(parse(&text)),
+        match read_table(&path) {
+            Ok(table) => all.extend(table),
             // The kernel has no IPv6.
             Err(error) if error.kind() == std::io::ErrorKind::NotFound && name == "net/tcp6" => {}
             Err(error) => return Err(Problem::file("read", &path, &error)),
@@ -100,9 +98,14 @@ pub(crate) fn own_inodes(proc: &Path) -> BTreeSet<u64> {
 mod tests {
     use super::*;
 
-    /// Its last line is truncated.
     const TCP: &str = include_str!("sockets/tcp.txt");
     const TCP6: &str = include_str!("sockets/tcp6.txt");
+
+    fn parse(table: &str) -> Vec<Socket> {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, table).unwrap();
+        read_table(file.path()).unwrap()
+    }
 
     fn all() -> Vec<Socket> {
         let mut all = parse(TCP);
@@ -151,8 +154,8 @@ mod tests {
             inode: 1,
         };
         let sockets = [
-            socket("[::]:12379", "[::]:0", SocketState::Listen),
-            socket("192.0.2.11:12379", "192.0.2.12:40000", SocketState::Established),
+            socket("[::]:12379", "[::]:0", TcpState::Listen),
+            socket("192.0.2.11:12379", "192.0.2.12:40000", TcpState::Established),
         ];
         let counts = clients(&sockets, &[at("10.3.0.20:12379")]);
         assert_eq!(counts[0].remotes, BTreeMap::from([("192.0.2.12".to_owned(), 1)]));

@@ -5,15 +5,14 @@ use std::sync::LazyLock;
 
 use etcd_operator_node::control_plane::manifests;
 pub(crate) use etcd_operator_types::names::CLUSTER_LABEL;
+use etcd_operator_types::{Sha256, hex};
 use k8s_openapi::api::core::v1::{
     Capabilities, Container, HostPathVolumeSource, Pod, PodSpec, SeccompProfile, SecurityContext,
     Volume, VolumeMount,
 };
 use kube::api::ObjectMeta;
-use sha2::{Digest as _, Sha256};
 
 use super::file_cache::FileCache;
-use super::files::hex;
 use crate::problem::{Problem, ProblemReason};
 
 /// The volume with the operator's directory.

@@ -107,7 +107,8 @@ mod tests {
         let proc = root.path().join("proc");
         let start = |ticks: u64| {
             testing::process(&proc, 7, 1, &["kube-apiserver", "--etcd-servers=https://[::1]:1"]);
-            let stat = format!("7 (kube-apiserver) S{} {ticks} 0", " 0".repeat(18));
+            let stat =
+                format!("7 (kube-apiserver) S{} {ticks}{}", " 0".repeat(18), " 0".repeat(30));
             std::fs::write(proc.join("7/stat"), stat).unwrap();
         };
         let loaded = |installed: &[&str]| {

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use etcd_operator_api::member::{BootSpec, Check, PreflightSpec, PreflightStatus};
 use etcd_operator_client::clock;
+use etcd_operator_types::Bytes;
 use futures::future::join_all;
 
 use crate::agent::Agent;
@@ -210,12 +211,12 @@ fn check_free_space(args: &AgentArgs, requested: Option<i64>) -> Check {
         Ok(free) => free,
         Err(problem) => return failed("Space", problem.message),
     };
-    let summary = format!("{} MiB are free for {}", free >> 20, root.display());
+    let summary = format!("{} are free for {}", Bytes(free), root.display());
     if free >= needed {
         return passed("Space", summary);
     }
-    let needed = needed >> 20;
-    failed("Space", format!("{summary}, but at least {needed} MiB are needed; free disk space"))
+    let needed = Bytes(needed);
+    failed("Space", format!("{summary}, but at least {needed} are needed; free disk space"))
 }
 
 /// Writes a hidden file, which the kubelet ignores.

@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 use std::{fmt, io};
 
+use etcd_operator_node::proc::{self, ProcError};
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 
 use crate::clock::instant;
@@ -39,9 +40,7 @@ pub enum ProcessError {
     #[error("{0} is not a valid PID")]
     InvalidPid(u32),
     #[error("process {0}: {1}")]
-    Unreadable(u32, #[source] io::Error),
-    #[error("cannot parse the status of process {pid}: {stat}")]
-    Malformed { pid: u32, stat: String },
+    Unreadable(u32, #[source] ProcError),
     #[error("process {0} is not a child of this keeper")]
     NotAChild(u32),
     #[error("process {pid} is `{name}`, not {expected}")]
@@ -82,18 +81,15 @@ impl Child {
     /// process's children. That etcd may have exited already, so the caller must reap next.
     pub fn inherit(pid: u32, binary: &Path, uptime: Duration) -> Result<Self, ProcessError> {
         let id = to_pid(pid).ok_or(ProcessError::InvalidPid(pid))?;
-        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"))
+        let stat = proc::stat(format!("/proc/{pid}").as_ref())
             .map_err(|error| ProcessError::Unreadable(pid, error))?;
-        let Some((name, parent)) = name_and_parent(&stat) else {
-            return Err(ProcessError::Malformed { pid, stat });
-        };
-        if parent != std::process::id() {
+        if u32::try_from(stat.ppid) != Ok(std::process::id()) {
             return Err(ProcessError::NotAChild(pid));
         }
         // `/proc/<pid>/exe` would be more precise than the name, but a zombie has none.
         let expected = binary.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if name != expected.get(..MAX_PROCESS_NAME).unwrap_or(&expected) {
-            return Err(ProcessError::OtherProgram { pid, name: name.to_owned(), expected });
+        if stat.comm != expected.get(..MAX_PROCESS_NAME).unwrap_or(&expected) {
+            return Err(ProcessError::OtherProgram { pid, name: stat.comm, expected });
         }
         Ok(Self { pid: id, started: instant().checked_sub(uptime).unwrap_or_else(instant) })
     }
@@ -127,13 +123,6 @@ impl Child {
 
 fn to_pid(pid: u32) -> Option<Pid> {
     i32::try_from(pid).ok().and_then(Pid::from_raw)
-}
-
-/// Parses `/proc/<pid>/stat`: `pid (name) state ppid …`. The name may contain any character.
-fn name_and_parent(stat: &str) -> Option<(&str, u32)> {
-    let (before, after) = stat.rsplit_once(')')?;
-    let (_, name) = before.split_once('(')?;
-    Some((name, after.split_ascii_whitespace().nth(1)?.parse().ok()?))
 }
 
 /// Reaps all children that have exited, and returns their exit statuses by PID.
@@ -185,8 +174,6 @@ mod tests {
 
     #[test]
     fn only_an_etcd_that_is_a_child_of_this_process_is_inherited() {
-        assert_eq!(name_and_parent("7 (a) b) S 42 7 7 0"), Some(("a) b", 42)));
-        assert_eq!(name_and_parent("7 etcd"), None);
         let mut child = Command::new("sleep").arg("100").spawn().unwrap();
         let inherit = |pid, binary: &str| {
             let inherited = Child::inherit(pid, Path::new(binary), Duration::ZERO);
@@ -204,14 +191,13 @@ mod tests {
         );
         child.kill().unwrap();
         // A zombie is still a child.
-        let is_zombie = || {
-            std::fs::read_to_string(format!("/proc/{}/stat", child.id())).unwrap().contains(") Z ")
-        };
+        let is_zombie =
+            || proc::stat(format!("/proc/{}", child.id()).as_ref()).unwrap().state == 'Z';
         while !is_zombie() {
             std::thread::yield_now();
         }
         assert_eq!(inherit(child.id(), "/bin/sleep"), Ok(child.id()));
         child.wait().unwrap();
-        assert!(inherit(child.id(), "/bin/sleep").unwrap_err().contains("No such file"));
+        assert!(inherit(child.id(), "/bin/sleep").unwrap_err().contains("not found"));
     }
 }

@@ -4,8 +4,8 @@
 #![allow(missing_docs, clippy::expect_used, reason = "a setup failure aborts the run")]
 
 use etcd_operator_backup::{Manifest, Name, verify};
+use etcd_operator_types::Sha256;
 use libfuzzer_sys::fuzz_target;
-use sha2::{Digest as _, Sha256};
 
 fuzz_target!(|input: &[u8]| {
     let Some((how, content)) = input.split_first() else { return };

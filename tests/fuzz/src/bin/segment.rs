@@ -5,8 +5,8 @@
 
 use etcd_operator_backup::history::{self, Segment};
 use etcd_operator_backup::{Error, Identities};
+use etcd_operator_types::Sha256;
 use libfuzzer_sys::fuzz_target;
-use sha2::{Digest as _, Sha256};
 
 const NAME: &str = "history/ab-000000000007-000000000009-1000-2000.log.zst";
 

@@ -7,9 +7,8 @@ use std::process::Command;
 
 use etcd_operator_backup::keys::{Flag, Sealed};
 use etcd_operator_backup::{Error, Identities};
-use etcd_operator_etcd::snapshot::hex;
+use etcd_operator_types::{Sha256, hex};
 use jiff::Timestamp;
-use sha2::{Digest as _, Sha256};
 use tar::EntryType;
 
 use super::harness::{FIXTURE, Machine, TOKEN, UID, fixture_bundle, seal, stdout};

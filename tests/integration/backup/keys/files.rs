@@ -152,9 +152,10 @@ fn an_api_server_that_is_a_service_is_found_and_one_in_a_pod_without_secrets_is_
 fn a_self_hosted_api_server_has_its_secret_saved_and_another_clusters_does_not() {
     let machine = Machine::blank();
     let volume = "/var/lib/kubelet/pods/7f3a/volumes/kubernetes.io~secret/secrets";
-    machine.write("/proc/1/mountinfo", format!("2 1 8:1 / / rw\n3 2 0:52 / {volume} rw\n"));
+    let (disk, memory) = ("rw - ext4 /dev/sda rw\n", "ro - tmpfs tmpfs rw\n");
+    machine.write("/proc/1/mountinfo", format!("2 1 8:1 / / {disk}3 2 0:52 / {volume} {memory}"));
     machine.write("/proc/70/cmdline", "kube-apiserver\0--client-ca-file=/secrets/ca.crt\0");
-    let mounts = "8 7 8:1 /log /dev/termination-log rw\n9 7 0:52 / /secrets ro\n";
+    let mounts = format!("8 7 8:1 /log /dev/termination-log {disk}9 7 0:52 / /secrets {memory}");
     machine.write("/proc/70/mountinfo", mounts);
     machine.link(&format!("{volume}/..data"), "..2026");
     let source = fixture_bundle();

@@ -58,8 +58,9 @@ pub(super) fn etcd_process(
             format!("{}:2379", world.address(node))
         };
         let listen = format!("etcd\0--listen-client-urls=https://{serves}\0");
+        let stat = format!("{pid} (etcd) S 1{}", " 0".repeat(48));
         let made = fs::create_dir_all(&dir)
-            .and_then(|()| fs::write(dir.join("stat"), format!("{pid} (etcd) S 1 1 1 0")))
+            .and_then(|()| fs::write(dir.join("stat"), stat))
             .and_then(|()| fs::write(dir.join("cmdline"), listen));
         assert!(made.is_ok(), "{made:?}");
     }

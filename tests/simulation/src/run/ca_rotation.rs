@@ -146,7 +146,8 @@ impl Simulation<'_> {
 
     fn start_api_server(&self, node: usize, server: &mut ApiServer) {
         let world = lock(&self.world);
-        let stat = format!("1 (kube-apiserver) S{} {} 0", " 0".repeat(18), world.now);
+        let stat =
+            format!("1 (kube-apiserver) S{} {}{}", " 0".repeat(18), world.now, " 0".repeat(30));
         fs::write(server.dir.join("stat"), stat).expect("a file");
         let pki = self.disks.agent_args(node).paths(CLUSTER).api_server_pki();
         server.loaded = ca_ids(read(&pki.join("ca.crt")).as_bytes());

@@ -1,6 +1,6 @@
 //! The preflight checks of boot etcd and of its clients.
 
-use etcd_operator_types::{EtcdVersion, MinorVersion, url};
+use etcd_operator_types::{Bytes, EtcdVersion, MinorVersion, url};
 
 use super::{failure, permanent_failure};
 use crate::lifecycle::member_sync::Listed;
@@ -89,10 +89,10 @@ impl BootEtcd<'_> {
     fn too_large(&self) -> Option<Preflight> {
         let database = self.status.as_ref()?.database;
         let message = format!(
-            "boot etcd's database is {} MiB, more than {QUOTA_PERCENT} % of the members' quota of \
-             {} MiB, at which etcd rejects all writes; compact and defragment boot etcd first",
-            database >> 20,
-            self.quota >> 20
+            "boot etcd's database is {}, more than {QUOTA_PERCENT} % of the members' quota of \
+             {}, at which etcd rejects all writes; compact and defragment boot etcd first",
+            Bytes(database),
+            Bytes(self.quota)
         );
         (database > self.quota / 100 * QUOTA_PERCENT)
             .then(|| permanent_failure(HoldReason::PreflightFailed, message))

@@ -132,7 +132,7 @@ fn problems_of_boot_etcd_are_named_with_a_remedy() {
     fails(
         large,
         HoldReason::PreflightFailed,
-        "is 800 MiB, more than 80 % of the members' quota of 1000 MiB",
+        "is 800.0 MiB, more than 80 % of the members' quota of 1000.0 MiB",
     );
     fails(with_boot(|boot| run(boot, "3.5.25", 33)), HoldReason::BootTooOld, "3.5.26 or newer");
     fails(

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_api::member::{Pod, is_zero};
 use etcd_operator_node::contract::{KEEPER_POD, Paths, StaticPod};
+use etcd_operator_types::{Sha256, hex};
 use k8s_openapi::api::core::v1::{
     Container, EnvVar, HTTPGetAction, Pod as RenderedPod, PodSpec, Probe, ResourceRequirements,
 };
@@ -12,10 +13,8 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use serde::Serialize;
-use sha2::{Digest as _, Sha256};
 
 use crate::args::AgentArgs;
-use crate::host::files;
 use crate::host::static_pods::{self, Access, CLUSTER_LABEL, ETCD, OPERATOR_VOLUME, Priority, uid};
 use crate::problem::Problem;
 
@@ -81,7 +80,7 @@ pub(super) fn digest(inputs: &impl Serialize) -> Result<String, Problem> {
     let json = serde_json::to_vec(inputs).map_err(|error| {
         Problem::node_files(format!("cannot encode the manifest's inputs: {error}"))
     })?;
-    Ok(files::hex(&Sha256::digest(json)))
+    Ok(hex(&Sha256::digest(json)))
 }
 
 pub(super) fn render(

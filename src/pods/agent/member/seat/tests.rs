@@ -1,5 +1,6 @@
 use etcd_operator_api::member::{Role, RunSpec};
 use etcd_operator_node::contract::{Run, Upgrade, UpgradeStep};
+use etcd_operator_types::{Sha256, hex};
 
 use super::*;
 use crate::problem::ProblemReason;
@@ -138,7 +139,7 @@ fn a_requested_keeper_binary_is_staged_and_never_replaces_the_running_one() {
         apply_seat(&args, &member, seat, None).unwrap();
     };
     let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok();
-    let hash = |text: &str| files::hex(&<sha2::Sha256 as sha2::Digest>::digest(text));
+    let hash = |text: &str| hex(&Sha256::digest(text));
     std::fs::create_dir_all(&paths.dir).unwrap();
     apply(&seat, "one");
     assert_eq!((read(paths.keeper()).as_deref(), read(paths.keeper_next())), (Some("one"), None));

@@ -3,7 +3,7 @@
 use etcd_operator_plan::{
     Address, ClientCounts, Etcd, KeeperView, Observed, RemovalCause, Seat, Step,
 };
-use etcd_operator_types::{MemberId, NodeName, Timestamp};
+use etcd_operator_types::{Bytes, MemberId, NodeName, Timestamp};
 
 use super::restarts;
 use crate::cluster::view::View;
@@ -163,7 +163,7 @@ fn readdress(observed: &Observed, node: &NodeName) -> String {
 fn defragmentation(observed: &Observed, id: MemberId) -> String {
     let database = observed.space.databases.iter().find(|database| database.member == id);
     let size = database
-        .map(|db| format!(" ({} MiB, {} MiB in use)", db.size >> 20, db.in_use >> 20))
+        .map(|db| format!(" ({}, {} in use)", Bytes(db.size), Bytes(db.in_use)))
         .unwrap_or_default();
     let member = member(observed, id);
     format!("defragmenting the database of {member}{size}; it serves no requests meanwhile")

@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use etcd_operator_api::member::Pod;
 use etcd_operator_api::quantity;
 use etcd_operator_node::kubeadm::{Arguments, MANIFEST, Manifest, RUN_DIR};
+use etcd_operator_types::{Sha256, hex};
 use k8s_openapi::api::core::v1::{EnvVar, PodSpec, ResourceRequirements, Volume, VolumeMount};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde::Serialize;
 use serde_json::Value;
-use sha2::{Digest as _, Sha256};
 
 use crate::args::AgentArgs;
-use crate::host::files;
 use crate::host::kubeadm::{Inherited, mount_certificates, parse_or_default};
 use crate::host::static_pods::{self, Access};
 
@@ -118,7 +117,7 @@ impl KubeadmPod {
     }
 
     pub(crate) fn digest(&self) -> String {
-        files::hex(&Sha256::digest(serde_json::to_vec(self).unwrap_or_default()))
+        hex(&Sha256::digest(serde_json::to_vec(self).unwrap_or_default()))
     }
 
     /// Adds what the keeper needs on a kubeadm node to its pod.
