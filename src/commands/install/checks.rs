@@ -5,6 +5,7 @@ use std::path::Path;
 
 use etcd_operator_plan::HoldReason;
 use etcd_operator_plan::rollout::release;
+use etcd_operator_types::json::{items, optional_text};
 use etcd_operator_types::names::OVERRULE;
 use kube::{Client, ResourceExt as _};
 use serde_json::Value;
@@ -14,7 +15,7 @@ use super::desired::{Desired, ca_secret_of};
 use super::error::InstallError;
 use super::installed::{CONTROL_PLANE_LABEL, Installed, has_begun_pivot};
 use super::names::{CONFIG_MAP, POD_SECURITY_LABEL};
-use super::objects::{items, name, text};
+use super::objects::name;
 use super::paths::NodePath;
 use super::retry::retried;
 
@@ -84,7 +85,7 @@ fn unsupported_edit(
     installed: &Installed,
 ) -> Option<String> {
     let container = workload.pointer("/spec/template/spec/containers/0")?;
-    if text(container, "/name") != Some(name) {
+    if optional_text(container, "/name") != Some(name) {
         return Some(format!(
             "the {name}'s pod has another container in front of its own; move that behind it, or \
              keep using kustomize"
@@ -92,7 +93,7 @@ fn unsupported_edit(
     }
     let sources: Vec<_> = items(container, "/envFrom")
         .iter()
-        .map(|source| text(source, "/configMapRef/name"))
+        .map(|source| optional_text(source, "/configMapRef/name"))
         .collect();
     if sources != [Some(CONFIG_MAP)] {
         return Some(format!(
@@ -101,7 +102,7 @@ fn unsupported_edit(
         ));
     }
     let mut variables =
-        items(container, "/env").iter().filter_map(|variable| text(variable, "/name"));
+        items(container, "/env").iter().filter_map(|variable| optional_text(variable, "/name"));
     // The paths have a check of their own.
     let is_path = |key: &str| NodePath::ALL.iter().any(|path| path.setting() == Some(key));
     let shadowed = variables
@@ -133,9 +134,10 @@ fn skipped_release(installed: &Installed) -> Option<String> {
     let checked = installed.own_clusters().filter(|cluster| !is_allowed(cluster));
     let checked: Vec<&str> = checked.map(name).collect();
     installed.members.iter().find_map(|member| {
-        let cluster = text(member, "/spec/clusterName").filter(|own| checked.contains(own))?;
-        let running = release::too_old(text(member, "/status/keeper/version")?)?;
-        let why = release::explain(text(member, "/spec/nodeName")?, running);
+        let cluster =
+            optional_text(member, "/spec/clusterName").filter(|own| checked.contains(own))?;
+        let running = release::too_old(optional_text(member, "/status/keeper/version")?)?;
+        let why = release::explain(optional_text(member, "/spec/nodeName")?, running);
         Some(format!("in EtcdCluster {cluster}, {why}"))
     })
 }
@@ -175,7 +177,7 @@ fn pod_security(installed: &Installed) -> Option<String> {
 
 fn names(desired: &Desired, installed: &Installed) -> Option<String> {
     let datastore = installed.datastore().filter(|cluster| has_begun_pivot(cluster))?;
-    let name = text(datastore, "/metadata/name")?;
+    let name = optional_text(datastore, "/metadata/name")?;
     let secret = ca_secret_of(datastore);
     if name != desired.cluster {
         return Some(format!(

@@ -4,6 +4,7 @@
 pub(crate) use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_api::growth::MEMBER_LABEL;
 use etcd_operator_command::mode::Mode;
+use etcd_operator_types::json::{optional_text, text};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind};
 use kube::{Api, Client};
@@ -15,7 +16,7 @@ use super::names::{
     ADMISSION, AGENT, CONFIG_MAP, CONTROLLER, DEFAULT_NAMESPACE, GROUP, PROTECTION, RBAC,
     STANDALONE,
 };
-use super::objects::{Id, get, list, name, text};
+use super::objects::{Id, get, list, name};
 use super::settings::Settings;
 
 #[derive(Debug, Default)]
@@ -67,8 +68,9 @@ impl Installed {
             list(Api::all(client.clone()), &format!("app.kubernetes.io/name=etcd,{GROUP}/cluster"))
                 .await;
         let member_pods: Vec<Pod> = member_pods.map_err(InstallError::api("cannot list Pods"))?;
-        let existing = binding.as_ref().and_then(|binding| text(binding, "/subjects/0/namespace"));
-        let existing = existing.or_else(|| text(members.first()?, "/metadata/namespace"));
+        let existing =
+            binding.as_ref().and_then(|binding| optional_text(binding, "/subjects/0/namespace"));
+        let existing = existing.or_else(|| optional_text(members.first()?, "/metadata/namespace"));
         let of_pods = member_pods.first().and_then(|pod| pod.metadata.namespace.clone());
         let existing = existing.or(of_pods.as_deref());
         let namespace = namespace.or(existing).unwrap_or(DEFAULT_NAMESPACE);
@@ -102,9 +104,9 @@ impl Installed {
 
     /// The EtcdClusters that the operator manages: those of its own namespace.
     pub(crate) fn own_clusters(&self) -> impl Iterator<Item = &Value> {
-        self.clusters
-            .iter()
-            .filter(|cluster| text(cluster, "/metadata/namespace") == Some(&self.namespace))
+        self.clusters.iter().filter(|cluster| {
+            optional_text(cluster, "/metadata/namespace") == Some(&self.namespace)
+        })
     }
 
     /// The names of the standalone EtcdClusters that the operator manages.
@@ -121,7 +123,7 @@ impl Installed {
         let datastores =
             self.own_clusters().filter(|cluster| Mode::of_object(cluster).is_datastore);
         datastores.min_by_key(|cluster| {
-            (!has_begun_pivot(cluster), text(cluster, "/metadata/creationTimestamp"))
+            (!has_begun_pivot(cluster), optional_text(cluster, "/metadata/creationTimestamp"))
         })
     }
 
@@ -136,7 +138,7 @@ impl Installed {
 
     /// The Helm release that owns the controller.
     pub(crate) fn helm_release(&self) -> Option<&str> {
-        text(self.controller.as_ref()?, "/metadata/annotations/meta.helm.sh~1release-name")
+        optional_text(self.controller.as_ref()?, "/metadata/annotations/meta.helm.sh~1release-name")
     }
 
     /// The value of a label of the namespace.
@@ -149,7 +151,7 @@ impl Installed {
 pub(crate) fn has_begun_pivot(cluster: &Value) -> bool {
     cluster.pointer("/status/pivot/preflightID").is_some()
         && cluster.pointer("/spec/selfHosted/preflightOnly") != Some(&Value::Bool(true))
-        && text(cluster, "/status/pivot/phase") != Some("Aborted")
+        && text(cluster, "/status/pivot/phase") != "Aborted"
 }
 
 /// The objects of one of our kinds, in all namespaces; none if the CRD is missing.

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use serde::Deserialize as _;
+use etcd_operator_etcd::yaml;
 use serde_json::Value;
 
 use super::facts::Facts;
@@ -88,10 +88,7 @@ fn add_object(facts: &mut Facts, source: &str, object: &Value) {
 }
 
 fn documents(path: &Path) -> Vec<Value> {
-    let text = read(path);
-    let all = serde_yaml_ng::Deserializer::from_str(&text)
-        .map(|document| Value::deserialize(document).unwrap());
-    all.filter(|document| !document.is_null()).collect()
+    yaml::decode_all(read(path).as_bytes()).unwrap()
 }
 
 fn items(list: &Value) -> &[Value] {
