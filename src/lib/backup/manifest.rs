@@ -7,11 +7,11 @@ use crate::descent::Descent;
 use crate::encryption::ENCRYPTED;
 use crate::error::Error;
 
-/// The format of a backup that is not encrypted, which every release reads.
+/// The format of a backup that is not encrypted.
 pub const FORMAT: u32 = 1;
-/// The format of an encrypted backup. Earlier releases do not recognise its names.
+/// The format of an encrypted backup.
 const ENCRYPTED_FORMAT: u32 = 3;
-/// The format of a backup of a later history, which releases up to 0.4.0 would join with the first.
+/// The format of a backup of a history other than the first.
 pub(crate) const HISTORY_FORMAT: u32 = 4;
 
 /// The common name of a backup's two objects, such as `20261127T195300Z-<id>`.
@@ -123,7 +123,7 @@ pub struct Manifest {
     /// one. Later formats have claims in the `descent`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub supersedes: Vec<String>,
-    /// Its place among the other backups. Releases up to 0.6.0 did not write that.
+    /// Its place among the other backups. Releases up to 0.6.0 wrote none (see `history::legacy`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub descent: Option<Descent>,
     /// The version of etcd on the source member.
@@ -182,7 +182,7 @@ impl ClusterLineage {
 
 impl Manifest {
     /// The short name of the history to which the backup belongs, such as `cdf818194e3a8c32-1.0`.
-    /// Among the backups of earlier releases, two histories may have the same short name.
+    /// Among the backups without a descent, two histories may have the same short name.
     #[must_use]
     pub fn history_name(&self) -> String {
         self.cluster_lineage().history_name(self.history)

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use etcd_operator_types::Bytes;
 use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
@@ -172,10 +173,7 @@ impl Candidate {
         };
         let from = Moment::Time(first.time.min(last.time)).describe(zone);
         let until = Moment::Time(last.time).describe(zone);
-        let size = match newest.db_bytes >> 10 {
-            kib @ 0..1024 => format!("{kib} KiB"),
-            kib => format!("{}.{} MiB", kib / 1024, kib % 1024 * 10 / 1024),
-        };
+        let size = Bytes(newest.db_bytes);
         format!(
             "--history {name}  on {member}, from {from} to {until}, up to revision {}, database {size}",
             last.revision

@@ -14,7 +14,7 @@ use super::tag::{SeriesId, family_in, family_of, history_in, tag_of};
 use super::timeline::{Run, reached, runs, timed_runs};
 use super::window::Window;
 use crate::error::Error;
-use crate::manifest::{ClusterLineage, Manifest, Name};
+use crate::manifest::{Manifest, Name};
 use crate::store::Backup;
 
 /// The backups and the segments of a store.
@@ -109,13 +109,13 @@ impl Catalog {
     }
 
     pub(super) fn ranks(&self, histories: &[History<'_>]) -> BTreeMap<SeriesId, Rank> {
-        let recorded = self.recorded();
+        let ordered = self.lineages_in_order();
         let mut ranks = BTreeMap::new();
         for (position, history) in histories.iter().enumerate() {
             let ids = || history.series.iter().map(|series| &series.id);
             // Series are joined only if their revisions rise.
             let is_joined = history.series.len() > 1;
-            let has_rising_revisions = is_joined || ids().any(|id| recorded.contains(&id.cluster));
+            let has_rising_revisions = is_joined || ids().any(|id| ordered.contains(&id.cluster));
             ranks.extend(ids().map(|id| (id.clone(), Rank { position, has_rising_revisions })));
         }
         ranks
@@ -150,17 +150,6 @@ impl Catalog {
     pub(super) fn series_of_tag(&self, tag: &str) -> Option<SeriesId> {
         let relative = self.manifests().find(|manifest| family_of(manifest) == family_in(tag))?;
         Some(SeriesId { cluster: relative.cluster_lineage(), number: history_in(tag) })
-    }
-
-    /// The lineages in which a restore by hand is known to begin a new history. Up to release 0.5.0
-    /// only a continuous backup did that, so the revisions of the others order nothing.
-    fn recorded(&self) -> BTreeSet<ClusterLineage> {
-        let is_recorded = |manifest: &&Manifest| {
-            manifest.history > 0
-                || manifest.descent.is_some()
-                || self.segments_of(&tag_of(manifest)).next().is_some()
-        };
-        self.manifests().filter(is_recorded).map(Manifest::cluster_lineage).collect()
     }
 
     /// All manifests that could be read, also those whose data is unusable.

@@ -8,7 +8,6 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use etcd_operator_etcd::client::RecordHead;
@@ -21,10 +20,10 @@ use tokio::io::AsyncRead;
 
 use super::ends::End;
 use super::fold::{Fold, FoldError};
+use super::legacy::witness::Witness;
 use super::part::Part;
-use super::segment::{Reader, Segment};
-use super::timeline::reached;
-use crate::encryption::{Identities, note_of};
+use super::segment::Segment;
+use crate::encryption::Identities;
 use crate::error::Error;
 use crate::location::{Location, Stored};
 use crate::plain::{Expected, UnpackError, unpack};
@@ -33,9 +32,6 @@ use crate::scratch::directory_of;
 use crate::space::{DiskReserve, SpaceCheck as _, SpaceError};
 use crate::store::{Backup, Store};
 use crate::take::take_plain;
-
-/// A snapshot that a restarted recorder has asked for is expected within this time.
-const SNAPSHOT_AFTER_RESTART: Duration = Duration::from_secs(300);
 
 /// A chain in a store.
 #[derive(Clone, Debug)]
@@ -48,18 +44,6 @@ pub struct Chain {
     pub revision: i64,
     pub(super) cut: Option<Cut>,
     pub(super) witness: Option<Box<Witness>>,
-}
-
-/// A later snapshot that shows whether etcd was restored by hand in the middle of a chain. The
-/// recorders of releases up to 0.4.0 sometimes resumed without comparing etcd with the store, and
-/// their segments have no tails (digests of the preceding revisions) for a reader to compare.
-#[derive(Clone, Debug)]
-pub(super) struct Witness {
-    /// The segments with which a recorder has resumed.
-    pub(super) resumptions: Vec<Segment>,
-    pub(super) snapshot: Backup,
-    /// The chain to that snapshot's revision.
-    pub(super) chain: Chain,
 }
 
 /// A finished snapshot in a temporary file, which is removed unless it is kept.
@@ -134,34 +118,9 @@ impl Chain {
     ) -> Result<Staged, FoldError> {
         store.keys.check(&self.snapshot.manifest.recipients)?;
         if let Some(witness) = &self.witness {
-            match witness.confirm(store, out, space).await {
-                // A damaged witness says nothing about this chain. Damage to the chain's own files
-                // is found when they are staged and folded.
-                Ok(()) | Err(FoldError::Other(Error::Damaged(_))) => {}
-                Err(error) => return Err(error),
-            }
+            witness.confirm(store, out, space).await?;
         }
         self.stage_files(store, out, space).await
-    }
-
-    /// The chain for a node that downloads only one snapshot, and so cannot ask a witness. Up to 0.4.0,
-    /// an encrypted recorder resumed without a comparison, and then took a snapshot. A chain across such
-    /// a joint starts at that snapshot instead, which has the earlier revisions unless it was compacted.
-    ///
-    /// # Errors
-    /// When a segment cannot be read.
-    pub async fn for_bundle(mut self, store: &Store) -> Result<Self, Error> {
-        let Some(witness) = self.witness.take() else { return Ok(self) };
-        let taken = reached(&witness.snapshot);
-        for resumed in witness.resumptions.iter().rev() {
-            let is_restart =
-                resumed.is_encrypted && taken.since(resumed.from) <= SNAPSHOT_AFTER_RESTART;
-            if is_restart && note_of(&store.get(&resumed.name()).await?).is_empty() {
-                self.segments.retain(|segment| segment.after >= resumed.after);
-                return Ok(Self { snapshot: witness.snapshot.clone(), ..self });
-            }
-        }
-        Ok(self)
     }
 
     /// Whether the store has a key for the chain's snapshot, or needs none.
@@ -235,25 +194,6 @@ impl Chain {
         let stored = store.read(&self.snapshot.name).await?;
         staged.unpack(stored, self.snapshot.manifest.clone().into()).await?;
         Ok(staged)
-    }
-}
-
-impl Witness {
-    /// Compares the chain with the snapshot, unless each of its joints has a tail for the fold to check.
-    async fn confirm(
-        &self,
-        store: &Store,
-        out: &Path,
-        space: &DiskReserve,
-    ) -> Result<(), FoldError> {
-        for segment in &self.resumptions {
-            let plain = segment.decrypt(store.get(&segment.name()).await?, &store.keys)?;
-            let has_tail = !Reader::open(segment, &plain)?.follows.digests.is_empty();
-            if !has_tail {
-                return self.chain.compare_with(&self.snapshot, store, out, space).await;
-            }
-        }
-        Ok(())
     }
 }
 

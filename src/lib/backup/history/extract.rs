@@ -11,6 +11,7 @@ use super::catalog::Catalog;
 use super::chain::{Chain, Extracted, Folded};
 use super::ends::End;
 use super::fold::FoldError;
+use super::legacy::late_snapshot::check_late_snapshot;
 use super::moment::Moment;
 use super::window::Window;
 use crate::error::{Error, FailureReason};
@@ -154,7 +155,7 @@ impl<'a> Extraction<'a> {
         }
         let window = catalog.window_of(moment, zone)?;
         if moment == Moment::Latest {
-            self.check_late_snapshot(&catalog, &window).await?;
+            check_late_snapshot(self.store, &catalog, &window, self.out, self.space).await?;
         }
         self.fold_around_damage(catalog, &window, moment).await
     }
@@ -204,29 +205,6 @@ impl<'a> Extraction<'a> {
         Err(Error::Damaged(format!("no snapshot leads to that moment: {}", skipped.join("; "))))
     }
 
-    /// Fails if a snapshot that was taken after the window's end contradicts the window. Releases up
-    /// to 0.4.0 began no new history when etcd had gone back.
-    pub(super) async fn check_late_snapshot(
-        &self,
-        catalog: &Catalog,
-        window: &Window,
-    ) -> Result<(), Error> {
-        let Some(chain) = catalog.chain_of_late_snapshot(window) else { return Ok(()) };
-        let staged = match chain.stage(self.store, self.out, self.space).await {
-            Ok(staged) => staged,
-            Err(FoldError::Other(error)) if self.store.is_outage(&error) => return Err(error),
-            // A snapshot that cannot be read contradicts nothing.
-            Err(_) => return Ok(()),
-        };
-        match staged.check().await {
-            Err(FoldError::Base(why)) => Err(Error::Damaged(format!(
-                "{} {why}. That snapshot is the later one, so name its file for the newest data",
-                chain.snapshot.name.data()
-            ))),
-            Ok(()) | Err(FoldError::Other(_)) => Ok(()),
-        }
-    }
-
     /// A sentence that names what can be restored instead.
     pub(super) async fn advice(&self) -> String {
         match despite_merges(|| self.newest_restorable()).await {
@@ -271,19 +249,4 @@ impl<'a> Extraction<'a> {
         }
         Ok(None)
     }
-}
-
-/// Checks that a window's last snapshot is of the same history as its segments, as [`extract`] does
-/// for the newest moment. Temporary files go beside `out`.
-///
-/// # Errors
-/// When the two differ or cannot be read, or space runs out.
-pub async fn check_late_snapshot(
-    store: &Store,
-    catalog: &Catalog,
-    window: &Window,
-    out: &Path,
-    space: &DiskReserve,
-) -> Result<(), Error> {
-    Extraction::new(store, out, space)?.check_late_snapshot(catalog, window).await
 }

@@ -12,14 +12,14 @@
 //! [`Relation::Unknown`]. A restore accepts that, and relies on the comparison that the recorder
 //! made before it gave the segment its tag.
 
-use std::collections::{BTreeMap, HashMap};
-use std::hash::{BuildHasher as _, RandomState};
+use std::collections::BTreeMap;
 
 use etcd_operator_etcd::client::Event;
 use etcd_operator_etcd::overlap::{Overlap, Relation};
 
+use super::legacy::versions::Versions;
 use super::segment::{Entry, Reader, Segment};
-use super::tail::{Detail, TAIL_LENGTH, digest, key_and_version};
+use super::tail::{Detail, TAIL_LENGTH, digest};
 use crate::error::Error;
 
 /// What the pieces that were read so far have in common.
@@ -29,9 +29,7 @@ pub(super) struct Joints {
     overlap: Overlap,
     /// The highest revision of a segment.
     reached: i64,
-    /// The last version of each key, by the key's hash, in the segments whose headers have no tail.
-    versions: HashMap<u64, i64>,
-    hasher: RandomState,
+    versions: Versions,
 }
 
 impl Joints {
@@ -77,24 +75,12 @@ impl Joints {
                 self.note(entry.revision, &entry.events);
             }
             if !has_tail && entry.revision > self.reached {
-                self.note_versions(&entry);
+                self.versions.note(&entry, &mut self.overlap);
             }
             visit(self, entry)
         })?;
         self.reached = self.reached.max(segment.last);
         Ok(self.overlap.relation(segment.after))
-    }
-
-    /// Releases up to 0.4.0 stored no tails. But each write implies its key's previous version, and
-    /// that must be the one which the earlier segments have.
-    fn note_versions(&mut self, entry: &Entry) {
-        for event in &entry.events {
-            let (key, version) = key_and_version(event);
-            let previous = self.versions.insert(self.hasher.hash_one(key), version);
-            if let Some(previous) = previous.filter(|_| version > 0) {
-                self.overlap.compare(entry.revision, &previous, &(version - 1));
-            }
-        }
     }
 }
 

@@ -9,12 +9,11 @@
 //!
 //! `placement` decides what a writer writes. `legacy` supplies it for the manifests that lack it.
 
-mod legacy;
-
 use std::collections::BTreeSet;
 
 use etcd_operator_types::Timestamp;
 
+use super::legacy;
 use super::series::{Mark, Series};
 use super::tag::{SeriesId, short_name};
 use super::timeline::LONGEST_PAUSE;
@@ -42,7 +41,7 @@ pub(super) struct History<'a> {
 
 /// Joins the series into histories, and finds the candidates. Those come last.
 pub(super) fn histories(all: Vec<Series<'_>>) -> Vec<History<'_>> {
-    let joined = legacy::join(join(all));
+    let joined = legacy::descent::join(join(all));
     let mut histories = Vec::from_iter(joined.into_iter().filter_map(History::new));
     let names = Vec::from_iter(histories.iter().map(|own| own.unique_name(&histories)));
     let claims = Vec::from_iter(histories.iter().map(|own| own.claims_among(&histories)));
@@ -131,7 +130,7 @@ impl<'a> History<'a> {
     fn claims_among(&self, all: &[Self]) -> BTreeSet<Claim> {
         let descents = self.series.iter().flat_map(Series::descents);
         let written = BTreeSet::from_iter(descents.flat_map(|descent| &descent.replaces));
-        let claims = written.into_iter().cloned().chain(legacy::claims(self, all));
+        let claims = written.into_iter().cloned().chain(legacy::descent::claims(self, all));
         claims.filter(|claim| !claim.assumed && !self.is_subject_of(claim)).collect()
     }
 

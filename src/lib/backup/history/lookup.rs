@@ -12,14 +12,14 @@ use etcd_operator_types::Timestamp;
 use jiff::tz::TimeZone;
 
 use super::catalog::Catalog;
-use super::chain::{Chain, Cut, Witness};
+use super::chain::{Chain, Cut};
 use super::ends::End;
 use super::latest::History;
 use super::moment::Moment;
 use super::recorder::RECORDING_DELAY;
 use super::segment::Segment;
-use super::tag::{SeriesId, tag_of};
-use super::timeline::{reached, timed_runs};
+use super::tag::tag_of;
+use super::timeline::timed_runs;
 use super::window::{Window, find};
 use crate::error::Error;
 use crate::manifest::{Manifest, Name};
@@ -205,35 +205,6 @@ impl Catalog {
         let next =
             self.backups_of(&window.tag).find(|backup| backup.manifest.revision > revision)?;
         window.has(next.manifest.revision).then(|| Chain::new(next, &[], revision))
-    }
-
-    /// The last snapshot that was taken after a window's end and yet has an earlier revision, with the
-    /// segment that has this revision. Either etcd has gone back, or a clock.
-    pub(super) fn chain_of_late_snapshot(&self, window: &Window) -> Option<Chain> {
-        let history = self.series_of_tag(&window.tag)?;
-        let late = self.backups.iter().filter(|backup| {
-            SeriesId::of(&backup.manifest) == history
-                && backup.manifest.revision < window.last
-                && reached(backup) > window.until
-        });
-        let snapshot = late.max_by_key(|backup| &backup.name)?;
-        let revision = snapshot.manifest.revision;
-        Some(Chain::new(snapshot, &self.cover(&window.tag, revision - 1, revision)?, revision))
-    }
-
-    /// The first snapshot after the last point at which a recorder has resumed within a chain.
-    fn witness_of(&self, chain: &Chain) -> Option<Witness> {
-        let base = &chain.snapshot;
-        let tag = tag_of(&base.manifest);
-        let resumptions = self.resumptions(&tag, base.manifest.revision..chain.revision);
-        let joint = resumptions.last()?.after;
-        let mut later = self.backups_of(&tag).skip_while(|backup| backup.name != base.name).skip(1);
-        let snapshot = later.find(|backup| backup.manifest.revision >= joint)?.clone();
-        Some(Witness {
-            chain: self.chain(base, snapshot.manifest.revision)?,
-            snapshot,
-            resumptions,
-        })
     }
 
     /// The first segments of the watches that have continued a recording after one of these revisions.

@@ -72,7 +72,6 @@
 //! | | `check` | Reads all files to find damage |
 //! | Histories | `series` | What each writer has stored |
 //! | | `latest` | Which history has the latest state |
-//! | | `latest/legacy` | Reads older manifests for `latest` |
 //! | | `ambiguity` | The question, and what the retention keeps until it is answered |
 //! | | `placement` | To which history a new snapshot belongs, and which histories it replaces |
 //! | | `origin` | Asks etcd and the store for `placement` |
@@ -85,6 +84,7 @@
 //! | | `bundle` | Packs a chain's segments into one download |
 //! | | `fold` | Writes the plain snapshot |
 //! | | `joints` | Checks that the files continue one another |
+//! | Older formats | `legacy` | Reads manifests without a descent, and segments without a tail |
 
 mod ambiguity;
 mod backlog;
@@ -103,6 +103,7 @@ mod former;
 mod joints;
 mod kind;
 mod latest;
+mod legacy;
 mod listing;
 mod lookup;
 mod measure;
@@ -140,11 +141,12 @@ pub use check::{Damage, check_joints};
 pub use clones::other_recordings;
 pub use copies::{Copies, unbroken_since};
 pub use ends::End;
-pub use extract::{check_late_snapshot, despite_merges, extract, extract_end, extract_intact};
+pub use extract::{despite_merges, extract, extract_end, extract_intact};
 pub use fold::{COMPACTIONS, Fold, FoldError, KEYS, META, Record, name_of};
 pub use former::former_copy;
 pub use jiff::tz::TimeZone;
 pub(crate) use kind::only_scheduled;
+pub use legacy::late_snapshot::check_late_snapshot;
 pub use lookup::{until_lineage_recorded, until_recorded};
 pub use moment::{Moment, MomentError, local_zone};
 pub use notice::Notice;

@@ -37,14 +37,9 @@ impl Mark {
 }
 
 impl<'a> Series<'a> {
-    /// What its snapshots say about their descent. Those of releases up to 0.6.0 say nothing.
+    /// What its snapshots say about their descent.
     pub(super) fn descents(&self) -> impl DoubleEndedIterator<Item = &'a Descent> {
         self.snapshots.iter().filter_map(|snapshot| snapshot.descent.as_ref())
-    }
-
-    /// Whether a release up to 0.6.0 has written its oldest snapshot.
-    pub(super) fn is_legacy(&self) -> bool {
-        self.snapshots.first().is_some_and(|oldest| oldest.descent.is_none())
     }
 
     pub(super) fn continues(&self, other: &Self) -> bool {

@@ -3,15 +3,22 @@
 
 use std::cmp::Reverse;
 
-use super::{Cause, History};
 use crate::descent::Claim;
+use crate::history::latest::{Cause, History};
 use crate::history::series::{Mark, Series};
 use crate::history::timeline::LONGEST_PAUSE;
 use crate::manifest::Manifest;
 
+impl Series<'_> {
+    /// Whether its oldest snapshot has no descent.
+    pub(in crate::history) fn is_legacy(&self) -> bool {
+        self.snapshots.first().is_some_and(|oldest| oldest.descent.is_none())
+    }
+}
+
 /// Joins the series of different writers that have one cluster ID, and whose revisions never fall.
 /// A series may span a restore that it has not noticed, so it joins the history in which it ends.
-pub(super) fn join(mut groups: Vec<Vec<Series<'_>>>) -> Vec<Vec<Series<'_>>> {
+pub(in crate::history) fn join(mut groups: Vec<Vec<Series<'_>>>) -> Vec<Vec<Series<'_>>> {
     groups.sort_by_key(|group| Reverse(group.iter().map(|series| series.last.time).max()));
     let mut joined = Vec::<Vec<Series<'_>>>::new();
     for group in groups {
@@ -55,7 +62,7 @@ fn has_fall<'s, 'a: 's>(all: impl Iterator<Item = &'s Series<'a>>) -> bool {
 }
 
 /// The claims that a history's older manifests stand for.
-pub(super) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
+pub(in crate::history) fn claims(own: &History<'_>, all: &[History<'_>]) -> Vec<Claim> {
     let mut claims = Vec::new();
     let until = |time| move |claim| Claim { time, ..claim };
     for other in all.iter().filter(|other| other.id != own.id) {
