@@ -27,7 +27,7 @@ spec:
       dnsPolicy: Default
       # The agent finds boot etcd's process and signals it.
       hostPID: true
-      # Empty, because `install` of 0.3.0 would keep a selector and drop the affinity. Overlays may patch it.
+      # Empty, so that an overlay can patch it.
       nodeSelector: {}
       affinity:
         # Unlike a node selector, this matches any value of the label.

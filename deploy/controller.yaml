@@ -30,7 +30,7 @@ spec:
       # etcd and its operator must not need CNI, DNS or kube-proxy.
       hostNetwork: true
       dnsPolicy: Default
-      # Empty, because `install` of 0.3.0 would keep a selector and drop the affinity. Overlays may patch it.
+      # Empty, so that an overlay can patch it.
       nodeSelector: {}
       tolerations:
         # The first matching toleration applies. Both replicas may be on a failed node, so they must be evicted from it.

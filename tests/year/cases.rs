@@ -150,7 +150,7 @@ fn without_room_for_a_chain_the_snapshot_stays_and_the_remedy_works() {
     }
 }
 
-/// An earlier release has filled the disk with one snapshot and its changes.
+/// One snapshot and its changes are larger than the new cap.
 #[test]
 fn a_copy_that_exceeds_its_cap_shrinks_and_goes_on() {
     simulate(async |_| {

@@ -1,11 +1,11 @@
 //! On which nodes the operator's pods run.
 
 use etcd_operator_api::growth::MEMBER_LABEL;
+use etcd_operator_types::json::set;
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 
 use super::installed::{CONTROL_PLANE_LABEL, Installed};
-use super::objects::set;
 
 const POD: &str = "/spec/template/spec";
 const SELECTOR: &str = "/spec/template/spec/nodeSelector";
@@ -14,15 +14,12 @@ const NODE_AFFINITY: &str = "/spec/template/spec/affinity/nodeAffinity";
 const TERMS: &str = "/spec/template/spec/affinity/nodeAffinity/\
     requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
 
-/// Keeps the nodes that the installed workload selects. Up to 0.3.0 the default was the empty value
-/// of the control-plane label, which becomes any value.
+/// Keeps the nodes that the installed workload selects.
 pub(crate) fn keep_nodes(workload: &mut Value, installed: &Value) {
-    let mut selector =
+    let selector =
         installed.pointer(SELECTOR).and_then(Value::as_object).cloned().unwrap_or_default();
     if let Some(affinity) = installed.pointer(NODE_AFFINITY) {
         set(workload, NODE_AFFINITY, affinity.clone());
-    } else if selector.get(CONTROL_PLANE_LABEL).is_some_and(|value| value == "") {
-        selector.remove(CONTROL_PLANE_LABEL);
     } else if let Some(Value::Object(affinity)) = workload.pointer_mut(AFFINITY) {
         // The affinity would take the agents off the other nodes that the user has selected.
         affinity.remove("nodeAffinity");
@@ -94,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_widens_the_former_default_and_narrows_no_selector() {
+    fn an_upgrade_narrows_no_selector() {
         let agent = manifests::workloads("kube-system").unwrap().pop().unwrap();
         let upgraded = |selector: Value| {
             let mut installed = json!({});
@@ -106,10 +103,6 @@ mod tests {
             assert_eq!(once, twice);
             (once.pointer(SELECTOR).cloned().unwrap(), once.pointer(AFFINITY).is_some())
         };
-        assert_eq!(
-            upgraded(json!({CONTROL_PLANE_LABEL: "", "disk": "ssd"})),
-            (json!({"disk": "ssd"}), true)
-        );
         for own in [json!({"etcd": "yes"}), json!({})] {
             assert_eq!(upgraded(own.clone()), (own, false));
         }

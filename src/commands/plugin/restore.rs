@@ -1,9 +1,7 @@
 //! `restore`: creates an EtcdRestore, and follows it while the API's own data is replaced.
 //!
 //! The API is down for a part of that time, so failed requests do not end the wait. The restore is
-//! done once the EtcdCluster lists its ID. `setup` then checks that the operator is as it was.
-
-mod setup;
+//! done once the EtcdCluster lists its ID.
 
 use std::time::Duration;
 
@@ -26,7 +24,6 @@ use etcd_operator_types::{RestorePhase, Timestamp};
 use kube::ResourceExt;
 use kube::api::{DeleteParams, ListParams, PostParams};
 
-use self::setup::Setup;
 use super::error::KubectlError;
 use super::format::{age, name_suffix};
 use super::session::Session;
@@ -134,7 +131,6 @@ impl Restore {
             return Ok(Verdict::Healthy);
         }
 
-        let setup_before = Setup::read(session, &cluster).await;
         let cancel = format!("kubectl -n {} delete etcdrestore {name}", session.namespace);
         let created = session.api().create(&PostParams::default(), &restore).await;
         let created = created.map_err(|error| {
@@ -152,10 +148,6 @@ impl Restore {
         match outcome {
             Some(Outcome::Restored) => {
                 errln!("{cluster} is restored.");
-                let setup = Setup::read(session, &cluster).await;
-                for line in setup.compare(&setup_before, &session.namespace, &cluster) {
-                    errln!("  {line}");
-                }
                 discard_sealed_key(session, &created, &cancel).await;
                 errln!("To follow its members: kubectl etcd status --watch");
                 Ok(Verdict::Healthy)
@@ -287,8 +279,7 @@ fn check_ready(cluster: &EtcdCluster, namespace: &str) -> Result<(), KubectlErro
 
 async fn poll(session: &Session, created: &EtcdRestore, cluster: &str) -> Operation<Outcome> {
     let restore = session.api::<EtcdRestore>().get_opt(&created.name_any()).await;
-    // When an agent of 0.4.0 or earlier restores the datastore, the EtcdRestore is lost with all
-    // other writes since the backup. Only the EtcdCluster shows the result then.
+    // The EtcdRestore may be deleted too late to cancel it. Only the EtcdCluster shows the result then.
     let cluster = session.api::<EtcdCluster>().get_opt(cluster).await;
     match restore.and_then(|restore| Ok((restore, cluster?))) {
         Ok((restore, cluster)) => {

@@ -88,7 +88,6 @@ pub use store::{AbsStore, Bucket, GcsStore, S3Store};
 pub struct EtcdBackupSpec {
     /// Name of the EtcdCluster to back up, in the same namespace. If unset, the operator fills in
     /// the cluster that serves at `etcdEndpoints`, if there is one. Immutable once set.
-    // Always serialized: older controllers require the field.
     #[serde(default)]
     #[x_kube(validation = Rule::new("self.size() <= 40")
         .message("spec.clusterName: must be the name of an EtcdCluster in this namespace"))]

@@ -32,8 +32,8 @@ pub struct Status {
     /// On a kubeadm node, whether the relay listens on etcd's loopback port.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_taken_over: bool,
-    /// On a kubeadm node, whether the relay also finds the keeper's flag outside of `/run`. Relays
-    /// before 0.5.0 do not.
+    /// On a kubeadm node, says that the relay also finds the keeper's flag outside of `/run`. Only a
+    /// keeper of 0.7.0 reads it, during the upgrade from that release.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reads_held_on_disk: bool,
     /// Whether an API server is served: the clients of its port have an open watch, and have
@@ -56,7 +56,7 @@ pub struct Status {
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub accepted: BTreeSet<u64>,
     /// The IDs of the CAs that the worker trusts, and of each removed CA while a connection to a
-    /// client or a member may still rest on it. Relays before 0.7.0 list none.
+    /// client or a member may still rest on it.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub trusted_cas: BTreeSet<String>,
 }
@@ -78,12 +78,8 @@ pub async fn fetch_in(dir: PathBuf) -> Option<Status> {
 
 /// Asks the relay that serves API servers on `port`.
 pub async fn fetch(port: u16) -> Option<Status> {
-    serde_json::from_str(&page(port, "/status").await?).ok()
-}
-
-/// The body of one of that relay's pages.
-pub async fn page(port: u16, path: &str) -> Option<String> {
     let url = format!("http://127.0.0.1:{}", port.checked_add(1)?);
-    let response = tokio::time::timeout(TIMEOUT, http::get(&url, None, path)).await.ok()?.ok()?;
-    String::from_utf8(response.body.into()).ok()
+    let response =
+        tokio::time::timeout(TIMEOUT, http::get(&url, None, "/status")).await.ok()?.ok()?;
+    serde_json::from_slice(&response.body).ok()
 }

@@ -17,8 +17,8 @@ use etcd_operator_etcd::db::{Db, Writer, revision_of};
 use etcd_operator_undo::{Journal, Key, Query, Scope, candidates, churn_among, summarize};
 use prost::Message;
 
-use crate::kubernetes::{DeletedDefinitions, Fixes, Fixups};
-use crate::question::{Answer, Keys, Question, Span};
+use crate::kubernetes::Fixes;
+use crate::question::{Answer, Question, Span};
 use crate::scan::Scan;
 
 /// The answer goes through a pod's log, which the kubelet rotates at 10 MiB.
@@ -46,7 +46,7 @@ pub async fn write_database(
     written.await.inspect_err(|_| drop(std::fs::remove_file(out)))
 }
 
-/// Fails if the history does not have the moment or the deletion.
+/// Fails if the history does not have the moment.
 fn answer_question(
     fold: &Fold<'_>,
     question: &Question,
@@ -65,13 +65,7 @@ fn answer_question(
                 last: revision,
                 ..scan.answer()
             };
-            write_all(fold, db, &answer, None, &scan.fixups, out)?;
-            Ok(answer)
-        }
-        Question::Deletion(keys) => {
-            let scan = Scan::of(fold, db, question, None)?;
-            let answer = up_to_last_deletion(&scan)?;
-            write_all(fold, db, &answer, Some(keys), &scan.fixups, out)?;
+            write_all(&fold.at(revision), db, &scan, out)?;
             Ok(answer)
         }
         Question::Changes(keys) => {
@@ -138,38 +132,22 @@ fn write_candidates(
     Ok(answer)
 }
 
-/// Writes every key as it was at the answer's first revision, and all that followed. With `keys`,
-/// it adds their earlier versions, and the deleted definitions that those may need.
-fn write_all(
-    fold: &Fold<'_>,
-    db: &Db,
-    answer: &Answer,
-    keys: Option<&Keys>,
-    fixups: &Fixups,
-    mut out: Output<'_>,
-) -> Result<(), FoldError> {
-    let compacted = answer.compacted;
-    let deleted = match keys {
-        Some(_) => DeletedDefinitions::ComeBack,
-        None => DeletedDefinitions::StayDeleted,
-    };
-    let mut fixes = fixups.at(answer.last, deleted);
-    let oldest = answer.changes.first().map_or(i64::MAX, |change| change.revision);
-    let mut kept = fold.at(answer.first).current(db, compacted)?.into_iter().peekable();
+/// Writes every key as it was at the fold's revision.
+fn write_all(fold: &Fold<'_>, db: &Db, scan: &Scan, mut out: Output<'_>) -> Result<(), FoldError> {
+    let mut fixes = scan.fixups.at(fold.revision);
+    let mut kept = fold.current(db, scan.compacted)?.into_iter().peekable();
     let mut index = 0;
-    fold.at(answer.last).records(db, compacted, &mut |record| {
+    fold.records(db, scan.compacted, &mut |record| {
         index += 1;
-        let revision = revision_of(record.name);
         let key = record.head()?.key;
-        fixes.offer(&key, revision, record.value);
+        fixes.offer(&key, revision_of(record.name), record.value);
         let is_current = kept.next_if_eq(&index).is_some();
-        let is_version = revision >= oldest && keys.is_some_and(|keys| keys.contains(&key));
-        match !key.is_empty() && (is_current || is_version || revision > answer.first) {
-            true => out.put(&record),
-            false => Ok(()),
+        if is_current && !key.is_empty() {
+            out.put(&record)?;
         }
+        Ok(())
     })?;
-    out.finish(fixes, answer.last + 1, compacted)
+    out.finish(fixes, fold.revision + 1, scan.compacted)
 }
 
 /// Writes only these versions, and then deletes their keys. So the API server loads nothing but
@@ -194,21 +172,6 @@ fn write_versions(
         Ok(())
     })?;
     out.finish(fixes.only_for(written), fold.revision + 1, 1)
-}
-
-/// The answer that ends with the last deletion of the object.
-fn up_to_last_deletion(scan: &Scan) -> Result<Answer, Error> {
-    let Some(deletion) = scan.changes.iter().rfind(|change| change.version == 0) else {
-        return Err(Error::Config(format!("it was not deleted since {}", scan.describe_start())));
-    };
-    let mut answer = Answer {
-        compacted: scan.compacted,
-        first: (deletion.revision - 1).max(scan.compacted),
-        last: deletion.revision.max(scan.compacted),
-        ..scan.answer()
-    };
-    answer.changes.retain(|change| change.revision <= deletion.revision);
-    Ok(answer)
 }
 
 impl Output<'_> {

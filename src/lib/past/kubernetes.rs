@@ -72,14 +72,6 @@ struct Version {
     state: State,
 }
 
-/// What becomes of the definitions that were already deleted.
-#[derive(Clone, Copy)]
-pub(crate) enum DeletedDefinitions {
-    StayDeleted,
-    /// They come back, so that their objects can be read at earlier revisions.
-    ComeBack,
-}
-
 /// The versions of each definition and APIService by its key, oldest first.
 #[derive(Default)]
 pub(crate) struct Fixups(BTreeMap<Vec<u8>, Vec<Version>>);
@@ -128,12 +120,12 @@ impl Fixups {
     }
 
     /// The fixes for a database that has all keys as they were at this revision.
-    pub(crate) fn at(&self, revision: i64, deleted: DeletedDefinitions) -> Fixes {
+    pub(crate) fn at(&self, revision: i64) -> Fixes {
         let mut fixes = BTreeMap::new();
         for (key, versions) in &self.0 {
             let mut versions = versions.clone();
             versions.retain(|version| version.revision <= revision);
-            if let Some(fix) = fix_of(key, &versions, deleted) {
+            if let Some(fix) = fix_of(key, &versions) {
                 fixes.insert(key.clone(), fix);
             }
         }
@@ -141,17 +133,15 @@ impl Fixups {
     }
 }
 
-/// An APIService is deleted, and a definition goes back to its version from before its deletion.
-fn fix_of(key: &[u8], versions: &[Version], deleted: DeletedDefinitions) -> Option<Fix> {
+/// An APIService is deleted, and a terminating definition goes back to its version from before that.
+fn fix_of(key: &[u8], versions: &[Version]) -> Option<Fix> {
     let state = versions.last()?.state;
     if has(key, API_SERVICES) {
         return (state != State::Deleted).then_some(Fix::Delete);
     }
-    match (state, deleted) {
-        (State::Present, _) | (State::Deleted, DeletedDefinitions::StayDeleted) => None,
-        (State::Terminating, _) | (State::Deleted, DeletedDefinitions::ComeBack) => {
-            last_present(versions).map(Fix::put_back)
-        }
+    match state {
+        State::Present | State::Deleted => None,
+        State::Terminating => last_present(versions).map(Fix::put_back),
     }
 }
 

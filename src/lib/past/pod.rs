@@ -62,17 +62,3 @@ pub struct Prepared {
     /// The API server's certificate, in PEM format.
     pub certificate: String,
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_request_of_the_plugin_of_0_3_0_is_understood() {
-        let request = r#"{"cluster": "kube-etcd", "source": {"recording": "default"},
-            "question": {"deletion": ["/registry/namespaces/shop"]}, "clientCertificate": "",
-            "sealedIdentity": null, "dir": "/past"}"#;
-        let Request { source, question, .. } = serde_json::from_str(request).unwrap();
-        assert!(matches!((source, question), (Source::Recording(_), Question::Deletion(_))));
-    }
-}

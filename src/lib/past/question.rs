@@ -15,9 +15,6 @@ pub enum Question {
     At(Moment),
     /// The versions of an object.
     Changes(Keys),
-    /// Its versions up to its last deletion, and every key just before that. The plugin of 0.3.0 asks
-    /// this.
-    Deletion(Keys),
     /// The deletions that a query may mean, and the versions of their objects.
     Undo(Query, Span),
     /// The changes, or those of one kind. It needs no database.
@@ -57,7 +54,7 @@ impl Question {
     /// The keys of the object that it is about.
     pub(crate) fn keys(&self) -> Option<&Keys> {
         match self {
-            Self::Changes(keys) | Self::Deletion(keys) => Some(keys),
+            Self::Changes(keys) => Some(keys),
             Self::At(_) | Self::Undo(..) | Self::Summary(..) => None,
         }
     }
@@ -102,22 +99,16 @@ pub struct Answer {
     /// The changes of the object, oldest first. The first may be from before that start.
     pub changes: Vec<Change>,
     /// Whether an older snapshot leads to it too.
-    #[serde(default)]
     pub has_older: bool,
     /// The revision after which the history was searched.
-    #[serde(default)]
     pub start: i64,
     /// The answer to [`Question::Undo`].
-    #[serde(default)]
     pub deletions: Vec<Deletion>,
     /// Which of those count.
-    #[serde(default)]
     pub scope: Scope,
     /// The answer to [`Question::Summary`]. For [`Question::Undo`] it has only the churn.
-    #[serde(default)]
     pub summary: Summary,
     /// Present unless the answer is from the newest history in the store.
-    #[serde(default)]
     pub former_history: Option<FormerHistory>,
     /// The last revision of the window before the gap at `start`, if the history has such a window.
     #[serde(default)]

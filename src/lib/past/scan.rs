@@ -106,7 +106,7 @@ impl Scan {
         self.first_in_span.unwrap_or(i64::MAX)..=self.last_in_span
     }
 
-    pub(crate) fn describe_start(&self) -> String {
+    fn describe_start(&self) -> String {
         match self.clock.first() {
             Some((time, _)) => format!("{time} (revision {})", self.compacted),
             None => format!("revision {}", self.compacted),

@@ -138,7 +138,6 @@ fn single_moment(question: &Question) -> Option<Moment> {
         | Question::Undo(_, Span::At(moment))
         | Question::Summary(_, Span::At(moment), _) => Some(*moment),
         Question::Changes(_)
-        | Question::Deletion(_)
         | Question::Undo(_, Span::Between(..) | Span::Last { .. } | Span::Window(_))
         | Question::Summary(_, Span::Between(..) | Span::Last { .. } | Span::Window(_), _) => None,
     }
@@ -159,9 +158,7 @@ async fn locate(
             let chains = catalog.chains_in(&end.window, *moment);
             return Ok(Location { end, chains });
         }
-        Question::Changes(_)
-        | Question::Deletion(_)
-        | Question::Summary(_, Span::Last { .. }, _) => oldest,
+        Question::Changes(_) | Question::Summary(_, Span::Last { .. }, _) => oldest,
         Question::Undo(_, Span::Between(since, _))
         | Question::Summary(_, Span::Between(since, _), _) => *since,
         Question::Undo(_, Span::Window(last)) | Question::Summary(_, Span::Window(last), _) => {

@@ -59,12 +59,10 @@ pub struct Deletion {
     /// Whether only its owner is gone so far, and the garbage collector has yet to delete it.
     pub(crate) is_pending: bool,
     /// The revision at which the object was created, or 0 if that is unknown.
-    #[serde(default)]
     pub(crate) created: i64,
     /// Whether clients delete such objects all the time, which is called *churn*. Churn is one
     /// reason for a deletion to count as *routine*: part of the cluster's normal work, and no
     /// accident. `burst` holds that verdict, whatever its reason.
-    #[serde(default)]
     pub(crate) is_churn: bool,
     #[serde(skip)]
     pub(crate) creation_time: Option<Timestamp>,

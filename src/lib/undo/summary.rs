@@ -31,8 +31,7 @@ pub struct Event {
     /// The revision of its last change.
     pub last_revision: i64,
     /// The revision of its last change that no other has caused. An undo needs no later one, and
-    /// a longer span could hold unrelated deletions. A pod of 0.4.0 does not send it.
-    #[serde(default)]
+    /// a longer span could hold unrelated deletions.
     pub last_cause_revision: Option<i64>,
     /// When it began, unless that was before the history.
     pub time: Option<Timestamp>,
@@ -55,7 +54,6 @@ pub struct Summary {
     /// The number of changes that do not match the query.
     pub others: usize,
     /// For each resource, the number of matching changes that are left out as churn.
-    #[serde(default)]
     pub churn: BTreeMap<String, usize>,
 }
 

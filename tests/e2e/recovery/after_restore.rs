@@ -82,15 +82,12 @@ fn operator_setup(fixture: &Fixture) -> Value {
 }
 
 fn restore(fixture: &Fixture, revision: i64) {
-    let output = fixture.plugin(
+    fixture.plugin(
         &["restore", "default", "--to", &revision.to_string(), "--may-lose-writes"],
         0,
         &["is restored"],
     );
     assert_eq!(fixture.cluster()["spec"]["size"], 3, "the size went back with the backup");
-    for part in ["settings", "EtcdBackups", "image"] {
-        assert!(output.contains(&format!("{part}: as before")), "{output}");
-    }
     until_three_members(fixture, 2);
     assert_has_backup(fixture);
     let phases = "--output=jsonpath={.items[*].status.phase}";

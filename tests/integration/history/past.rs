@@ -82,19 +82,17 @@ fn a_deletion_is_found(program: PathBuf) {
     member.etcdctl(&["del", DEFINITION]);
     history.reaches(writes.make(member, 50).revision, &recording);
 
-    let deletion = |key: &str| ask(&history, &Question::Deletion(Keys(vec![key.into()])));
-    let (answer, mut past) = deletion(DEFINITION).unwrap();
+    let (answer, _) = ask(&history, &Question::Changes(Keys(vec![DEFINITION.into()]))).unwrap();
+    assert_eq!(Vec::from_iter(answer.changes.iter().map(|change| change.version)), [1, 2, 0]);
+    let (_, mut past) = ask(&history, &Question::At(Moment::Revision(last.revision))).unwrap();
     past.members[0].program = program;
     past.start_all();
-    assert_eq!(Vec::from_iter(answer.changes.iter().map(|change| change.version)), [1, 2, 0]);
-    assert_eq!(answer.first, last.revision);
     assert!(State::of(&past.members[0], last.revision).records == last.records);
     let revived = State::of(&past.members[0], 0)
         .records
         .into_iter()
         .find(|record| record.0 == DEFINITION.as_bytes());
     assert_eq!(revived.unwrap().1, b"{}");
-    assert!(deletion("/other").err().unwrap().to_string().contains("was not deleted since 20"));
 }
 
 #[test]

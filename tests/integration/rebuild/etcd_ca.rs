@@ -27,7 +27,7 @@ const SECRET: &str = "/registry/secrets/kube-system/etcd-ca";
 const CLUSTER: &str = "/registry/etcd.database.coreos.com/etcdclusters/kube-system/kube-etcd";
 const KEEPS_CA: &str = "etcd will trust the CA of the backup's time";
 
-/// Up to release 0.7.0, the Secret has the key.
+/// In a backup from release 0.7.0, the Secret has the key.
 #[test]
 #[ignore = "needs etcd, kubeadm, openssl, ip and root; long"]
 fn boot_etcd_gets_the_ca_whose_key_is_in_the_data_and_the_plan_says_so() {

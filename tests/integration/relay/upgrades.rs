@@ -1,15 +1,13 @@
 //! A new worker is installed only if it serves what the old one did.
 
 use std::fs;
-use std::io::{Read as _, Write as _};
-use std::net::TcpListener;
 use std::path::PathBuf;
 
 use etcd_operator_relay::files::{failure_of, verdict_of};
 use rustix::process::Signal;
 
 use super::harness::{Etcdctl, Member, Relay, api_server, client, cluster, create};
-use crate::keeper::common::{Bed, kill, wait_for};
+use crate::keeper::common::{Bed, kill};
 
 fn relay(bed: &Bed, trial_seconds: u32) -> (Relay, Vec<Member>) {
     let members = cluster(bed, 1, &[]);
@@ -62,42 +60,6 @@ async fn a_worker_to_which_the_api_server_does_not_come_goes_back() {
     let _served = api_server(&bed, &relay.url()).await;
     upgrade(&relay);
     assert!(rolled_back(&bed, &relay).contains("has not served the node's API server"));
-}
-
-#[test]
-#[ignore = "needs etcd; long"]
-fn the_metrics_of_an_earlier_release_tell_that_there_is_an_api_server() {
-    let bed = Bed::new();
-    let (relay, _members) = relay(&bed, 60);
-    // The worker's status port is closed with it, and a worker without one serves all the same.
-    let old = relay.workers()[0];
-    kill(old, Signal::KILL);
-    let earlier = wait_for("the status port", String::new, || {
-        let bound = TcpListener::bind(("127.0.0.1", relay.port + 1)).ok();
-        bound.or_else(|| {
-            for pid in relay.workers() {
-                kill(pid, Signal::KILL);
-            }
-            None
-        })
-    });
-    std::thread::spawn(move || {
-        for mut stream in earlier.incoming().flatten() {
-            let mut request = [0; 64];
-            let _ = stream.read(&mut request);
-            let body = if request.starts_with(b"GET /status") {
-                r#"{"home":"1","members":["1"],"message":""}"#
-            } else {
-                "etcd_operator_relay_requests_total{kind=\"watch\"} 70\n\
-                 etcd_operator_relay_requests_total{kind=\"write\"} 900\n\
-                 etcd_operator_relay_connections 74\n"
-            };
-            let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{body}");
-        }
-    });
-    let staged = upgrade(&relay);
-    relay.until("it gives up", |_| verdict_of(&staged).exists());
-    assert!(fs::read_to_string(verdict_of(&staged)).unwrap().contains("has not served"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

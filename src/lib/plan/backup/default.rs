@@ -1,8 +1,7 @@
 //! When a datastore gets its default backup.
 //!
 //! The status records that the backup is due while the pivot or the adoption is under way. A cluster
-//! that an earlier release set up, or whose EtcdCluster was re-created, is never seen in that
-//! stage, so it gets none.
+//! that is first seen after that stage, as when its EtcdCluster was re-created, gets none.
 
 use etcd_operator_types::{AdoptionPhase, DefaultBackupPhase, PivotPhase};
 

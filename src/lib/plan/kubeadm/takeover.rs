@@ -161,7 +161,7 @@ fn take_over(
     if target.node.state != (AdoptionState::Kubeadm { missing: None }) {
         return Plan::wait(WaitFor::MembersPrepared);
     }
-    // A keeper of an earlier release would not verify the takeover.
+    // The agent and the keeper carry out a takeover together, so they must be of one release.
     if !matches!(target.seat.binary, KeeperBinary::Current | KeeperBinary::Unknown) {
         return keeper_upgrade::plan(o, members).unwrap_or_else(|| {
             refuse(format!(

@@ -43,7 +43,7 @@ pub struct Node {
     pub has_relay: bool,
     /// The CAs in its EtcdMember's spec, the signer first.
     pub ordered: Vec<String>,
-    /// What its agent reports. Agents before 0.7.0 report nothing.
+    /// What its agent reports.
     pub report: Option<Report>,
 }
 
@@ -243,7 +243,7 @@ impl Rotation {
     }
 
     /// The nodes that may still trust a removed CA. Without any sign of a removal there are none, so
-    /// that a node that is off, or an older agent, opens no rotation.
+    /// that a node that is off opens no rotation.
     fn unloading(&self) -> Vec<NodeName> {
         let is_wanted = |trusted: &[String]| trusted.iter().all(|ca| self.bundle.contains(ca));
         let trusts_more =

@@ -17,7 +17,11 @@ pub(super) fn action(
 #[test]
 fn a_pivot_gets_it_at_its_end_and_only_once() {
     assert_eq!(action(&before_the_first_change(3, 3), None, None), Action::RecordPending);
-    assert_eq!(action(&ready(3), None, None), Action::RecordPending, "an earlier release began it");
+    assert_eq!(
+        action(&ready(3), None, None),
+        Action::RecordPending,
+        "it is first seen during the pivot"
+    );
     assert_eq!(action(&ready(3), None, Some(Pending)), Action::RecordPending);
     assert_eq!(action(&after_the_pivot(3), None, Some(Pending)), Action::Create);
     for wanted in [None, Some(true), Some(false)] {

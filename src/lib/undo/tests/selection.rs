@@ -251,16 +251,3 @@ fn an_encrypted_namespace_brings_its_content_once_its_beginning_is_known() {
         assert_eq!(names(&all, select(&all, &query, scope).chosen), "big shop");
     }
 }
-
-#[test]
-fn a_deletion_is_read_from_0_4_0_and_has_all_fields_that_0_4_0_needs() {
-    let key = json!({"resource": "secrets", "group": "", "namespace": "shop", "name": "a"});
-    let meta = json!({"kind": "secret", "uid": "1", "owners": [], "hasController": false,
-        "release": null, "isSelected": true, "expires": false});
-    let released = json!({"key": key, "began": 7, "time": null, "ended": 7, "versions": [3],
-        "meta": meta, "isSuperseded": false, "isPending": false});
-    let today = json!(serde_json::from_value::<Deletion>(released.clone()).unwrap());
-    for (field, value) in released.as_object().unwrap() {
-        assert_eq!(today.get(field), Some(value));
-    }
-}

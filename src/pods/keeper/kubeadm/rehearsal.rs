@@ -5,7 +5,6 @@ use std::path::Path;
 use std::{fs, io};
 
 use etcd_operator_node::contract::{Order, Paths};
-use etcd_operator_node::relay;
 use etcd_operator_node::render::{InitialCheck, Start};
 use etcd_operator_types::KeeperReason;
 
@@ -34,18 +33,10 @@ impl Kubeadm {
         if let Some(order) = &keeper.order
             && keeper.file.state.reason() == Some(KeeperReason::StoodAside)
         {
-            let run_dir = self.run_dir_if_needed(&keeper.paths).await;
-            found.extend(findings(run_dir, &keeper.paths, order));
+            found.extend(findings(&keeper.paths, order));
         }
         kubeadm_state(keeper).findings = found;
         keeper.save("the rehearsal's result");
-    }
-
-    /// The directory in `/run`, if the node's relay is of a release that looks for the keeper's flag
-    /// only there.
-    async fn run_dir_if_needed(&self, paths: &Paths) -> Option<&Path> {
-        let relay = relay::fetch_in(paths.dir.clone()).await?;
-        self.args.held.parent().filter(|_| !relay.reads_held_on_disk)
     }
 
     /// Runs the image's etcd with the member's flags, which it checks before it prints its version.
@@ -65,7 +56,7 @@ impl Kubeadm {
 }
 
 /// Checks the directories and the port that the keeper needs. Each finding includes its remedy.
-fn findings(run_dir: Option<&Path>, paths: &Paths, order: &Order) -> Vec<String> {
+fn findings(paths: &Paths, order: &Order) -> Vec<String> {
     let unwritable = |dir: &Path| {
         let error = try_writing(dir).err()?;
         Some(format!(
@@ -78,8 +69,8 @@ fn findings(run_dir: Option<&Path>, paths: &Paths, order: &Order) -> Vec<String>
     let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).err().map(|error| {
         format!("etcd needs 127.0.0.1:{port}: {error}; stop the process that uses this port")
     });
-    let dirs = run_dir.into_iter().chain([paths.dir.as_path(), paths.data.as_path()]);
-    dirs.filter_map(unwritable).chain(taken).collect()
+    let dirs = [paths.dir.as_path(), paths.data.as_path()];
+    dirs.into_iter().filter_map(unwritable).chain(taken).collect()
 }
 
 /// Writes an unnamed file if the file system supports that, so that a crash leaves nothing
@@ -104,12 +95,13 @@ mod tests {
         let text = include_str!("../../../../tests/fixtures/format-1/documents/order.json");
         let mut order: Order = serde_json::from_str(text).unwrap();
         order.etcd.client_http_port = 0;
-        assert_eq!(findings(Some(dir.path()), &paths, &order), [""; 0]);
+        assert_eq!(findings(&paths, &order), [""; 0]);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
         let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         order.etcd.client_http_port = other.local_addr().unwrap().port();
-        let found = findings(Some(&dir.path().join("missing")), &paths, &order);
+        let paths = Paths::of(dir.path().into(), dir.path().join("missing"));
+        let found = findings(&paths, &order);
         assert!(found[0].contains("cannot write") && found[1].contains("this port"), "{found:?}");
     }
 }

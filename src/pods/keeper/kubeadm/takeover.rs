@@ -62,7 +62,7 @@ impl Kubeadm {
         if let Some(status) = self.relay.poll(|| relay::fetch_in(keeper.paths.dir.clone())).await {
             trial.note_relay(instant(), status);
         }
-        // An agent of an earlier release installs the stand-in without waiting for the trial.
+        // A member that was removed during the trial gets the stand-in at once, and cannot go back.
         if trial.has_passed() || self.has_stand_in() {
             tracing::info!("the takeover is complete");
             self.trial = None;

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::files::{refuse, verdict_of};
 use crate::serve::drain::upgrade_spread;
-use crate::status::{self, Status};
+use crate::status;
 use crate::upstream::Upstream;
 
 const TICK: Duration = Duration::from_millis(250);
@@ -36,13 +36,8 @@ impl Trial {
     /// Asks the previous worker, which is still the only one that serves its status.
     pub(super) async fn begin(upstream: &Upstream, port: u16) -> Self {
         let staged = std::env::current_exe().unwrap_or_default();
-        let text = status::page(port, "/status").await.unwrap_or_default();
-        let before: Status = serde_json::from_str(&text).unwrap_or_default();
-        let had_api_server = if text.contains("servesApiServer") {
-            before.serves_api_server
-        } else {
-            status::page(port, "/metrics").await.is_some_and(|text| shows_api_server(&text))
-        };
+        let before = status::fetch(port).await.unwrap_or_default();
+        let had_api_server = before.serves_api_server;
         upstream.clients.set_expected(before.accepted);
         let served_within = upgrade_spread(before.connections) + SERVED_AFTER_SPREAD;
         Self { staged, had_api_server, had_refusals: !before.refused.is_empty(), served_within }
@@ -101,15 +96,4 @@ impl Trial {
         let staged = self.staged.clone();
         spawn_blocking(move || staged.exists()).await.unwrap_or(true)
     }
-}
-
-/// Whether a worker serves an API server, for earlier releases that lack this in their status.
-fn shows_api_server(metrics: &str) -> bool {
-    let is_positive = |series: &str| {
-        let name = format!("etcd_operator_relay_{series} ");
-        metrics.lines().any(|line| line.strip_prefix(&name).is_some_and(|value| value != "0"))
-    };
-    [r#"requests_total{kind="watch"}"#, r#"requests_total{kind="write"}"#, "connections"]
-        .into_iter()
-        .all(is_positive)
 }

@@ -134,7 +134,7 @@ fn of_node(view: &View, node: &Node) -> KubeadmNode {
         is_installed: status.is_some_and(|status| status.installed),
         findings: member.map(findings).unwrap_or_default(),
         failure: failure.filter(|_| is_of_this_attempt),
-        // An agent of an earlier release reports nothing, and etcd's default is 1 s.
+        // Until the agent has reported, etcd's default of 1 s applies.
         restart: Duration::from_secs(status.map_or(0, |it| it.restart_seconds).max(1).into()),
     }
 }
@@ -197,7 +197,7 @@ fn missing(member: &EtcdMember, status: &KubeadmStatus) -> Option<String> {
         }
         (_, None) => "its relay is not installed yet".into(),
         (_, Some(relay)) if !relay.healthy => relay.message.clone(),
-        // A relay of an earlier release does not tell the keeper whether the API server is served.
+        // The keeper judges the takeover by the relay's status, so the relay's upgrade comes first.
         (_, Some(relay)) if relay.upgrading || relay.binary.as_deref() != member.agent_binary() => {
             format!("its relay does not run the agent's binary yet {}", relay.message).trim().into()
         }

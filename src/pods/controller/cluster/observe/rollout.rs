@@ -30,11 +30,8 @@ pub(crate) fn settings(member: &EtcdMember, binary: &KeeperBinary) -> MemberSett
     let order = member.order();
     let in_use =
         member.status.as_ref().map(|status| status.certificates_in_use).unwrap_or_default();
-    // A keeper before 0.7.0 would answer that no restart is needed, and be asked again.
-    let is_keeper_able = *binary == KeeperBinary::Current
-        || member.keeper().is_some_and(|keeper| keeper.version == env!("CARGO_PKG_VERSION"));
     // kubeadm's CA file is the administrator's, who also decides when a removal is safe.
-    let follows_removal = is_keeper_able && !is_adopted(&member.spec);
+    let follows_removal = !is_adopted(&member.spec);
     MemberSettings {
         ordered: desired::ordered_settings(member),
         running: desired::running_settings(member),

@@ -161,7 +161,7 @@ fn list(view: &View, nodes: &[NodeName]) -> String {
         let obstacle = if view.is_away(name.as_str()) {
             " (its Node is NotReady or deleted)"
         } else if trust.is_none() {
-            " (its agent does not run, or is older than 0.7.0)"
+            " (its agent does not run)"
         } else if status.is_some_and(|status| !status.problem.is_empty()) {
             " (its agent reports a problem)"
         } else {
