@@ -2,6 +2,7 @@
 
 use clap::Args;
 use etcd_operator_backup::{Identities, check_recipients};
+use etcd_operator_types::text;
 
 /// The flag `--identity`.
 #[derive(Args)]
@@ -19,8 +20,7 @@ struct KeyFile {
 
 fn read(path: &str) -> std::io::Result<KeyFile> {
     let bytes = std::fs::read(path)?;
-    let keys =
-        String::from_utf8_lossy(&bytes).parse::<Identities>().map_err(std::io::Error::other)?;
+    let keys = text::decode(&bytes).parse::<Identities>().map_err(std::io::Error::other)?;
     Ok(KeyFile { path: path.to_owned(), keys })
 }
 
@@ -39,5 +39,23 @@ impl IdentityFlag {
     /// The flag as it was given, for a command that is suggested.
     pub fn flag(&self) -> Option<String> {
         self.identity.as_ref().map(|file| format!("--identity={}", file.path))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_file_is_read_as_notepad_and_powershell_save_it() {
+        let keys = Identities::generate();
+        let marked = format!("\u{feff}{}", keys.to_key_file().replace('\n', "\r\n"));
+        let utf16 = Vec::from_iter(marked.encode_utf16().flat_map(u16::to_le_bytes));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        for bytes in [marked.into_bytes(), utf16] {
+            std::fs::write(&file, bytes).unwrap();
+            let given = read(file.path().to_str().unwrap()).unwrap();
+            assert_eq!(given.keys.recipients(), keys.recipients());
+        }
     }
 }

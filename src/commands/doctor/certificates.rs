@@ -4,9 +4,10 @@
 
 use std::path::Path;
 
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::contract::API_SERVER_PKI;
+use etcd_operator_node::kubeadm::Manifest;
 use etcd_operator_node::kubeadm::expiry::{self, CertificateFile, Kind};
-use etcd_operator_node::kubeadm::{Manifest, decode_yaml};
 use etcd_operator_plan::diagnosis::{Certificate, Facts, Signer};
 use etcd_operator_tls::expiries;
 use etcd_operator_types::Timestamp;
@@ -102,7 +103,7 @@ fn of_kubeadm(machine: &Machine) -> Vec<Found> {
 fn missed_rotation(machine: &Machine, now: Timestamp) -> Option<Found> {
     let dir = Path::new(expiry::KUBECONFIG_DIR);
     let content = std::fs::read(machine.path(dir.join("kubelet.conf"))).ok()?;
-    let kubeconfig: serde_json::Value = decode_yaml(&content).ok()?;
+    let kubeconfig: serde_json::Value = yaml::decode(&content).ok()?;
     let file = dir.join(kubeconfig.pointer("/users/0/user/client-certificate")?.as_str()?);
     // The kubelet's symlink has an absolute target, which must be followed from the machine's root.
     let target = match machine.path(&file).read_link() {

@@ -6,7 +6,8 @@
 use std::io;
 use std::path::Path;
 
-use etcd_operator_node::kubeadm::decode_yaml;
+use etcd_operator_etcd::yaml;
+use etcd_operator_types::text;
 use serde::de::{Deserialize as _, IgnoredAny};
 use serde_json::Value;
 
@@ -30,20 +31,19 @@ pub(crate) enum ConfigError {
 
 pub(crate) fn read(path: &Path) -> Result<Value, ConfigError> {
     let bytes = std::fs::read(path)?;
-    check_syntax(&bytes).map_err(|error| ConfigError::Invalid(error.to_string()))?;
-    match decode_yaml(&bytes) {
-        Ok(settings) if settings.is_object() || settings.is_null() => Ok(settings),
-        Ok(_) => Err(ConfigError::Invalid("it has no lines of the form `name: value`".into())),
-        Err(error) => Err(ConfigError::Invalid(error.to_string())),
+    let settings = yaml::decode(&bytes).map_err(|error| ConfigError::Invalid(error.to_string()))?;
+    check_tabs(&text::decode(&bytes)).map_err(|error| ConfigError::Invalid(error.to_string()))?;
+    if settings.is_object() || settings.is_null() {
+        Ok(settings)
+    } else {
+        Err(ConfigError::Invalid("it has no lines of the form `name: value`".into()))
     }
 }
 
-/// Checks the syntax with a parser that descends from libyaml, as etcd's does, and so rejects the
-/// same tabs.
-fn check_syntax(bytes: &[u8]) -> Result<(), serde_yaml_ng::Error> {
-    // This parser cannot read UTF-16, so a file that is not UTF-8 goes unchecked.
-    let Ok(text) = str::from_utf8(bytes) else { return Ok(()) };
-    let mut documents = serde_yaml_ng::Deserializer::from_str(text.trim_start_matches('\u{feff}'));
+/// etcd does not start with some tabs that [`yaml::decode`] accepts, such as one on an empty line.
+/// This parser descends from libyaml, as etcd's does, and so rejects the same tabs.
+fn check_tabs(text: &str) -> Result<(), serde_yaml_ng::Error> {
+    let mut documents = serde_yaml_ng::Deserializer::from_str(text);
     documents.next().map_or(Ok(()), |first| IgnoredAny::deserialize(first).map(drop))
 }
 

@@ -10,14 +10,13 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use etcd_operator_client::clock;
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::control_plane::Process;
 use etcd_operator_node::host::has_address;
-use etcd_operator_node::kubeadm::decode_yaml;
 use etcd_operator_plan::diagnosis::KubeletFault;
+use etcd_operator_tls::pem_file;
 use etcd_operator_types::url;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject as _;
 use serde_json::Value;
 use tokio::net::TcpStream;
 
@@ -39,7 +38,7 @@ impl Kubelet {
         let process = machine.processes().own.into_iter().find(|process| process.is("kubelet"))?;
         let program = Program::of(&process);
         let file = program.file("kubeconfig")?;
-        let kubeconfig = decode_yaml(&std::fs::read(&file.path).ok()?).ok()?;
+        let kubeconfig = yaml::decode(&std::fs::read(&file.path).ok()?).ok()?;
         Some(Self { process, program, kubeconfig_path: file.shown, kubeconfig })
     }
 
@@ -73,7 +72,7 @@ impl Kubelet {
             None => (self.host_name()?, "the host name"),
         };
         let name = name.trim().to_lowercase();
-        let certificate = CertificateDer::from_pem_slice(&self.client_certificate()?).ok()?;
+        let certificate = pem_file::first(&self.client_certificate()?, "CERTIFICATE")?;
         let subject = etcd_operator_tls::subject(&certificate);
         let mut parts = subject.split([',', ' ']);
         let certified = parts.find_map(|part| part.strip_prefix("CN=system:node:"))?.to_owned();

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_command::mode::Mode;
+use etcd_operator_types::json::{items, optional_text};
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::ResourceExt as _;
 use serde_json::Value;
@@ -17,7 +18,7 @@ use super::error::InstallError;
 use super::installed::Installed;
 use super::kubeadm_dirs::KubeadmDirs;
 use super::names::{DEFAULT_CLUSTER, SECRET_NAME_IN_POLICY};
-use super::objects::{items, name, text};
+use super::objects::name;
 use super::paths::{Mount, NodePath};
 use super::settings::{
     self, ALLOWED_IMAGES, API_SERVERS, DEFAULT_REPOSITORY, STANDALONE, Settings,
@@ -51,8 +52,9 @@ impl Desired {
         installed: &Installed,
         discovered: &[String],
     ) -> Result<Self, InstallError> {
-        let installed_image =
-            || text(installed.controller.as_ref()?, "/spec/template/spec/containers/0/image");
+        let installed_image = || {
+            optional_text(installed.controller.as_ref()?, "/spec/template/spec/containers/0/image")
+        };
         let Some(image) = args.image.as_deref().or_else(installed_image) else {
             let message = format!(
                 "--image is required: the operator is not installed in namespace {}",
@@ -208,7 +210,7 @@ fn merge_settings(
 fn installed_cluster(installed: &Installed) -> Option<&str> {
     let of_role = || {
         let mut rules = items(installed.role.as_ref()?, "/rules").iter();
-        rules.find_map(|rule| text(rule, "/resourceNames/0")?.strip_suffix("-endpoints"))
+        rules.find_map(|rule| optional_text(rule, "/resourceNames/0")?.strip_suffix("-endpoints"))
     };
     let of_pods = || Some(installed.member_pods.first()?.labels().get(CLUSTER_LABEL)?.as_str());
     installed.datastore().map(name).or_else(of_role).or_else(of_pods)
@@ -217,11 +219,12 @@ fn installed_cluster(installed: &Installed) -> Option<&str> {
 /// Before the pivot, the protection policy records the Secret's name.
 fn installed_ca_secret(installed: &Installed) -> Option<&str> {
     installed.datastore().map(ca_secret_of).or_else(|| {
-        let condition = text(installed.protection.as_ref()?, "/spec/matchConditions/0/expression")?;
+        let condition =
+            optional_text(installed.protection.as_ref()?, "/spec/matchConditions/0/expression")?;
         condition.split_once(SECRET_NAME_IN_POLICY)?.1.split('\'').nth(1)
     })
 }
 
 pub(crate) fn ca_secret_of(cluster: &Value) -> &str {
-    text(cluster, "/spec/TLS/ca/secretName").unwrap_or(DEFAULT_CA_SECRET)
+    optional_text(cluster, "/spec/TLS/ca/secretName").unwrap_or(DEFAULT_CA_SECRET)
 }

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_command::mode::Mode;
 use etcd_operator_node::kubeadm::Member;
+use etcd_operator_types::json::{items, optional_text, set, text};
 use serde_json::{Value, json};
 
 use super::names::{MOUNTS, VOLUMES};
-use super::objects::{items, set, text};
 
 /// The names of the agent's volumes start with these.
 const KUBEADM_PKI: &str = "kubeadm-pki";
@@ -45,10 +45,10 @@ impl KubeadmDirs {
         let mut all = self.clone();
         for (prefix, dirs) in [(KUBEADM_PKI, &mut all.pki), (KUBEADM_DATA, &mut all.data)] {
             let volumes = agent.iter().flat_map(|agent| items(agent, VOLUMES));
-            let own = volumes.filter(|volume| {
-                text(volume, "/name").is_some_and(|name| name.starts_with(prefix))
-            });
-            dirs.extend(own.filter_map(|volume| text(volume, "/hostPath/path")).map(PathBuf::from));
+            let own = volumes.filter(|volume| text(volume, "/name").starts_with(prefix));
+            dirs.extend(
+                own.filter_map(|volume| optional_text(volume, "/hostPath/path")).map(PathBuf::from),
+            );
         }
         all
     }
@@ -61,7 +61,7 @@ impl KubeadmDirs {
             let mut name = prefix.to_owned();
             for dir in dirs {
                 let contains_dir = |mount: &Value| {
-                    text(mount, "/mountPath").is_some_and(|path| dir.starts_with(path))
+                    optional_text(mount, "/mountPath").is_some_and(|path| dir.starts_with(path))
                 };
                 // The first volume of certificates also marks the installation as one for kubeadm.
                 if name != KUBEADM_PKI && mounts.iter().any(contains_dir) {
@@ -110,7 +110,7 @@ mod tests {
         KubeadmDirs::of(&members.map(member)).mount(&mut adopted);
         let added = items(&adopted, MOUNTS).iter().skip(items(&plain, MOUNTS).len());
         let added = Vec::from_iter(
-            added.map(|mount| (text(mount, "/mountPath").unwrap(), mount["readOnly"] == true)),
+            added.map(|mount| (text(mount, "/mountPath"), mount["readOnly"] == true)),
         );
         assert_eq!(
             added,

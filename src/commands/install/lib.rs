@@ -43,6 +43,8 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_client::ApiServers;
 use etcd_operator_command::output::{count, errln, say};
 use etcd_operator_command::runtime;
+use etcd_operator_etcd::yaml;
+use etcd_operator_types::json::text;
 use installed::Installed;
 use kube::Client;
 use objects::{Changes, Id};
@@ -191,12 +193,12 @@ fn render_offline(args: &InstallArgs, ca: Option<CaPair>) -> Result<Desired, Ins
 fn print_yaml(manifests: &[Value]) -> Result<(), InstallError> {
     for object in manifests {
         let id = Id::of(object);
-        if objects::text(object, "/data/tls.key").is_some_and(|key| !key.is_empty()) {
+        if !text(object, "/data/tls.key").is_empty() {
             errln!("Warning: the output contains the CA's private key");
         }
-        let text = serde_saphyr::to_string(object)
+        let document = yaml::encode(object)
             .map_err(|error| InstallError::Manifest(format!("{id}: {error}")))?;
-        say!("---\n{}", text.strip_suffix('\n').unwrap_or(&text));
+        say!("---\n{}", document.strip_suffix('\n').unwrap_or(&document));
     }
     Ok(())
 }

@@ -2,8 +2,9 @@
 //! changes to the same files, and an integration test compares the results.
 
 use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
+use etcd_operator_etcd::yaml;
+use etcd_operator_types::json::{items, items_mut, set, strings, text};
 use k8s_openapi::ByteString;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::desired::Desired;
@@ -13,7 +14,7 @@ use super::names::{
     AGENT, ARGS, CONFIG_MAP, CONTROLLER, DEFAULT_CLUSTER, DEFAULT_NAMESPACE, GROUP, MOUNTS,
     POD_SECURITY_LABEL, PROTECTION, RBAC, SECRET_NAME_IN_POLICY, STANDALONE, VOLUMES,
 };
-use super::objects::{Cleanup, Id, items, items_mut, set, strings, text};
+use super::objects::{Cleanup, Id};
 use super::{scheduling, settings};
 
 const CRDS: [&str; 4] = [
@@ -136,23 +137,23 @@ pub(crate) fn workloads(namespace: &str) -> Result<Vec<Value>, InstallError> {
 }
 
 fn load(files: &[&str], namespace: &str) -> Result<Vec<Value>, InstallError> {
-    let documents = files.iter().flat_map(|file| serde_yaml_ng::Deserializer::from_str(file));
-    documents
-        .map(|document| {
-            let mut object = Value::deserialize(document)
-                .map_err(|error| InstallError::Manifest(error.to_string()))?;
-            if matches!(
-                text(&object, "/kind"),
-                Some("ServiceAccount" | "Role" | "RoleBinding" | "Deployment" | "DaemonSet")
-            ) {
-                set(&mut object, "/metadata/namespace", namespace);
-            }
-            items_mut(&mut object, "/subjects")
-                .iter_mut()
-                .for_each(|subject| set(subject, "/namespace", namespace));
-            Ok(object)
-        })
-        .collect()
+    let mut objects = Vec::new();
+    for file in files {
+        let documents = yaml::decode_all(file.as_bytes());
+        objects.extend(documents.map_err(|error| InstallError::Manifest(error.to_string()))?);
+    }
+    for object in &mut objects {
+        if matches!(
+            text(object, "/kind"),
+            "ServiceAccount" | "Role" | "RoleBinding" | "Deployment" | "DaemonSet"
+        ) {
+            set(object, "/metadata/namespace", namespace);
+        }
+        for subject in items_mut(object, "/subjects") {
+            set(subject, "/namespace", namespace);
+        }
+    }
+    Ok(objects)
 }
 
 /// Deleting the namespace would delete the EtcdCluster and the CA, so it gets the label that the
@@ -196,7 +197,7 @@ fn customize_role(role: &mut Value, desired: &Desired, installed: Option<&Value>
             .collect();
         let alike = installed.iter().filter(|other| is_alike(other, rule));
         let earlier = alike.flat_map(|other| strings(other, NAMES)).map(str::to_owned);
-        let added = if text(rule, "/resources/0") == Some("secrets") {
+        let added = if text(rule, "/resources/0") == "secrets" {
             desired.backup_secrets.as_slice()
         } else {
             &[]
@@ -219,7 +220,7 @@ fn customize_protection(policy: &mut Value, desired: &Desired) {
     let secret = |namespace: &str, name: &str| {
         format!("request.namespace == '{namespace}' && {SECRET_NAME_IN_POLICY}'{name}'")
     };
-    let condition = text(policy, CONDITION).unwrap_or_default();
+    let condition = text(policy, CONDITION);
     let condition = condition.replace(
         &secret(DEFAULT_NAMESPACE, DEFAULT_CA_SECRET),
         &secret(&desired.namespace, &desired.ca_secret),
@@ -251,7 +252,7 @@ fn customize_agent(agent: &mut Value, desired: &Desired) {
         {
             let named = items_mut(agent, list)
                 .iter_mut()
-                .filter(|item| text(item, "/name") == Some(which.volume()));
+                .filter(|item| text(item, "/name") == which.volume());
             named.for_each(|item| set(item, field, path.as_str()));
         }
     }

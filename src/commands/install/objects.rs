@@ -4,6 +4,7 @@
 use std::fmt;
 
 use etcd_operator_command::api_error::{describe, is_database_full};
+use etcd_operator_types::json::{optional_text, text};
 use kube::api::{ApiResource, DynamicObject, GroupVersionKind, ListParams, Patch, PatchParams};
 use kube::{Api, Client};
 use serde_json::Value;
@@ -33,8 +34,8 @@ impl Id {
     }
 
     pub(crate) fn of(object: &Value) -> Self {
-        let field = |pointer| text(object, pointer).unwrap_or_default();
-        let namespace = text(object, "/metadata/namespace");
+        let field = |pointer| text(object, pointer);
+        let namespace = optional_text(object, "/metadata/namespace");
         Self::new(field("/apiVersion"), field("/kind"), namespace, name(object))
     }
 
@@ -189,46 +190,6 @@ pub(crate) async fn delete(client: &Client, id: &Id) -> Result<(), InstallError>
     result.map_err(InstallError::api(format!("cannot delete {id}")))
 }
 
-pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> Option<&'a str> {
-    object.pointer(pointer)?.as_str()
-}
-
 pub(crate) fn name(object: &Value) -> &str {
-    text(object, "/metadata/name").unwrap_or_default()
-}
-
-pub(crate) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
-    object.pointer(pointer).and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default()
-}
-
-/// The strings of a list.
-pub(crate) fn strings<'a>(
-    object: &'a Value,
-    pointer: &str,
-) -> impl Iterator<Item = &'a str> + use<'a> {
-    items(object, pointer).iter().filter_map(Value::as_str)
-}
-
-/// The item of a list that has this name.
-pub(crate) fn named<'a>(object: &'a Value, pointer: &str, name: &str) -> Option<&'a Value> {
-    items(object, pointer).iter().find(|item| text(item, "/name") == Some(name))
-}
-
-pub(crate) fn items_mut<'a>(object: &'a mut Value, pointer: &str) -> &'a mut [Value] {
-    object
-        .pointer_mut(pointer)
-        .and_then(Value::as_array_mut)
-        .map(Vec::as_mut_slice)
-        .unwrap_or_default()
-}
-
-/// Sets the value at a JSON pointer, and creates the maps that lead to it.
-pub(crate) fn set(object: &mut Value, pointer: &str, value: impl Into<Value>) {
-    let Some((parent, key)) = pointer.rsplit_once('/') else { return };
-    if object.pointer(parent).is_none() {
-        set(object, parent, serde_json::Map::new());
-    }
-    if let Some(map) = object.pointer_mut(parent).and_then(Value::as_object_mut) {
-        map.insert(key.replace("~1", "/"), value.into());
-    }
+    text(object, "/metadata/name")
 }

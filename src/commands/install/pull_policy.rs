@@ -1,6 +1,7 @@
 //! Finds out before an installation whether the kubelets may use an image that was loaded on them.
 
 use etcd_operator_client::installation::image;
+use etcd_operator_types::json::text;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::PostParams;
 use kube::{Api, Client};
@@ -9,7 +10,6 @@ use serde_json::{Value, json};
 use super::desired::Desired;
 use super::error::InstallError;
 use super::names::{CONTROLLER, DEFAULT_NAMESPACE};
-use super::objects::text;
 use super::retry::retried;
 
 /// Refuses an image that is in no registry, if admission forces a pull. Admission changes pods and
@@ -48,7 +48,7 @@ async fn admitted_policy(client: &Client, namespace: &str, manifests: &[Value]) 
 }
 
 fn controller_pod(manifests: &[Value]) -> Option<Pod> {
-    let deployment = manifests.iter().find(|object| text(object, "/kind") == Some("Deployment"))?;
+    let deployment = manifests.iter().find(|object| text(object, "/kind") == "Deployment")?;
     let labels = deployment.pointer("/spec/template/metadata/labels")?;
     let mut spec = deployment.pointer("/spec/template/spec")?.clone();
     // The operator's ServiceAccount may not exist yet, so the pod gets the namespace's default.

@@ -11,6 +11,7 @@ use etcd_operator_client::installation::pods::{
 use etcd_operator_command::api_error::describe;
 use etcd_operator_command::output::{count, errln};
 use etcd_operator_command::progress::Follower;
+use etcd_operator_types::json::{items, optional_text, text};
 use etcd_operator_types::names::LEASE;
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment};
 use k8s_openapi::api::coordination::v1::Lease;
@@ -22,7 +23,7 @@ use super::error::InstallError;
 use super::installed::CONTROL_PLANE_LABEL;
 use super::manifests;
 use super::names::{AGENT, CONTROLLER};
-use super::objects::{self, Id, items, text};
+use super::objects::{self, Id};
 
 /// Reading the operator's state normally takes milliseconds.
 const SLOW_READ: Duration = Duration::from_secs(2);
@@ -42,14 +43,17 @@ pub(crate) async fn crds_established(
         loop {
             let crd = objects::get(client, &id).await?.unwrap_or_default();
             let conditions = items(&crd, "/status/conditions");
-            if conditions.iter().any(|c| {
-                text(c, "/type") == Some("Established") && text(c, "/status") == Some("True")
-            }) {
+            if conditions
+                .iter()
+                .any(|c| text(c, "/type") == "Established" && text(c, "/status") == "True")
+            {
                 break;
             }
             if follower.has_timed_out() {
-                let messages: Vec<&str> =
-                    conditions.iter().filter_map(|condition| text(condition, "/message")).collect();
+                let messages: Vec<&str> = conditions
+                    .iter()
+                    .filter_map(|condition| optional_text(condition, "/message"))
+                    .collect();
                 let problems = vec![format!("{id} is not established: {}", messages.join("; "))];
                 return Err(InstallError::NotRunning { seconds: timeout.as_secs(), problems });
             }

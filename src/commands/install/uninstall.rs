@@ -7,6 +7,7 @@ use etcd_operator_api::cluster::DEFAULT_CA_SECRET;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::{count, say};
 use etcd_operator_command::runtime;
+use etcd_operator_types::json::{items, optional_text, strings, text};
 use etcd_operator_types::names::LEASE;
 use kube::{Client, ResourceExt as _};
 use serde_json::{Value, json};
@@ -16,7 +17,7 @@ use super::error::InstallError;
 use super::installed::{Installed, custom_resources, has_begun_pivot};
 use super::manifests;
 use super::names::{CONFIG_MAP, CONTROLLER, GROUP};
-use super::objects::{self, Id, items, name, strings, text};
+use super::objects::{self, Id, name};
 
 /// Remove the operator
 ///
@@ -158,7 +159,7 @@ fn refusals(installed: &Installed) -> Vec<String> {
 }
 
 fn cluster_refusal(cluster: &Value) -> String {
-    let field = |pointer| text(cluster, pointer).unwrap_or_default();
+    let field = |pointer| text(cluster, pointer);
     let namespace = field("/metadata/namespace");
     let name = field("/metadata/name");
     if let Some(refusal) = Mode::of_object(cluster).uninstall_refusal {
@@ -188,7 +189,7 @@ async fn partition_crds(client: &Client) -> Result<(Vec<Id>, Vec<Id>), InstallEr
     let mut unused = Vec::new();
     let mut used = Vec::new();
     for crd in manifests::crds()? {
-        let kind = text(&crd, "/spec/names/kind").unwrap_or_default();
+        let kind = text(&crd, "/spec/names/kind");
         let is_unused = kind == "EtcdMember" || custom_resources(client, kind).await?.is_empty();
         (if is_unused { &mut unused } else { &mut used }).push(Id::of(&crd));
     }
@@ -220,7 +221,7 @@ fn left_by_the_controller(installed: &Installed) -> Vec<Id> {
     let mut ids = Vec::new();
     for rule in installed.role.iter().flat_map(|role| items(role, "/rules")) {
         let (api_version, kind, is_ours): (_, _, fn(&str) -> bool) =
-            match text(rule, "/resources/0") {
+            match optional_text(rule, "/resources/0") {
                 Some("deployments") => ("apps/v1", "Deployment", |name| {
                     name.starts_with("etcd-guard-") || name.starts_with("etcd-late-guard-")
                 }),

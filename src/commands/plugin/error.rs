@@ -154,7 +154,7 @@ pub(crate) enum KubectlError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
     #[error(transparent)]
-    Yaml(#[from] serde_saphyr::ser::Error),
+    Yaml(#[from] etcd_operator_etcd::yaml::EncodeError),
 }
 
 impl CommandError for KubectlError {

@@ -9,8 +9,8 @@ use etcd_operator_backup::history::Moment;
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{confirm, errln, print, say};
 use etcd_operator_past::{Question, Span};
+use etcd_operator_types::json::text;
 use etcd_operator_undo::diff::{self, Field};
-use etcd_operator_undo::json::text;
 use etcd_operator_undo::object::{
     CLAIM, DEFINITION, STATEFUL_SET, VOLUME, gitops_controller, is_deleted_with_claim,
     is_terminating,

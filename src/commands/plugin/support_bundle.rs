@@ -14,6 +14,7 @@ use clap::Args;
 use etcd_operator_api::{EtcdBackup, EtcdCluster, EtcdMember, EtcdRestore};
 use etcd_operator_client::clock;
 use etcd_operator_command::output::{errln, say};
+use etcd_operator_etcd::yaml;
 use etcd_operator_types::Timestamp;
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use kube::ResourceExt;
@@ -250,7 +251,7 @@ impl Archive {
                 object.managed_fields_mut().clear();
                 object.annotations_mut().retain(|key, _| key.starts_with(OWN_ANNOTATIONS));
             }
-            Ok(serde_saphyr::to_string(&objects)?)
+            Ok(yaml::encode(&objects)?)
         });
         self.add(name, text)
     }

@@ -1,8 +1,7 @@
 //! The `credentials` and `config` files of the AWS command line and SDKs.
 //!
-//! The parser is hand-written because INI libraries such as rust-ini do not read these files as the
-//! SDK for Go does. Indentation marks a nested setting only below a setting without a value, and a
-//! malformed header must not fail the file.
+//! The parser is our own, because rust-ini takes an indented comment for a part of the next name, and
+//! so loses a nested setting.
 
 pub(crate) mod identity;
 
@@ -135,7 +134,7 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
     let mut section = "default".to_owned();
     // The last setting without a value, and its indentation: deeper lines belong to it.
     let mut parent: Option<(String, usize)> = None;
-    for line in file.trim_start_matches('\u{feff}').lines() {
+    for line in file.lines() {
         let text = line.trim();
         if text.is_empty() || text.starts_with(['#', ';']) {
             continue;
@@ -195,10 +194,7 @@ mod tests {
                 format!("[default] ; ours\n{KEY}[staging]#theirs\n{OTHER}[broken\n{OTHER}"),
                 String::new(),
             ),
-            (
-                format!("\u{feff}[ default ]\n{KEY}[Default]\n{OTHER}").replace('\n', "\r\n"),
-                String::new(),
-            ),
+            (format!("[ default ]\n{KEY}[Default]\n{OTHER}").replace('\n', "\r\n"), String::new()),
             (
                 "[default]\nAWS_ACCESS_KEY_ID:'RIGHT'\n  aws_secret_access_key=\"a/b+c#=\"\t# new"
                     .into(),
@@ -229,8 +225,8 @@ mod tests {
             let profile = AwsProfile::read(KEY, config).unwrap();
             (profile.region, profile.endpoint, profile.path_style)
         };
-        let nested = "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  addressing_style = \
-                path\nendpoint_url = https://a:9000";
+        let nested = "[default]\nregion = eu-west-1\ns3 =\n  region = no\n  # for MinIO\n  \
+                addressing_style = path\nendpoint_url = https://a:9000";
         assert_eq!(read(nested), ("eu-west-1".into(), "https://a:9000".into(), true));
         let services = format!(
             "{nested}\nservices = x\n[services x]\ns3 =\n  endpoint_url = https://b\nsts =\n  \

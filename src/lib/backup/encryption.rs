@@ -15,8 +15,7 @@ use age::secrecy::ExposeSecret as _;
 use age::{DecryptError, Decryptor, Encryptor, pq, x25519};
 use age_core::format::{FileKey, Stanza};
 use bytes::Bytes;
-use etcd_operator_etcd::snapshot::hex;
-use etcd_operator_types::unhex;
+use etcd_operator_types::{hex, unhex};
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tokio_util::compat::{
     FuturesAsyncReadCompatExt as _, FuturesAsyncWriteCompatExt as _, TokioAsyncReadCompatExt as _,
@@ -71,7 +70,7 @@ impl FromStr for Identities {
                 Error::Key(format!("line {number} is {found}; {expected}"))
             })
         };
-        let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
+        let lines = (1..).zip(text.lines().map(str::trim));
         let keys = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#')).map(parse);
         let all = Self(keys.collect::<Result<_, _>>()?);
         if all.is_empty() {
@@ -411,7 +410,7 @@ mod tests {
         let secret = key.to_string();
         let public = key.to_public().to_string();
         let secret = secret.expose_secret();
-        let file = format!("\u{feff}# public key: {public}\r\n\r\n {secret} \r\n");
+        let file = format!("# public key: {public}\r\n\r\n {secret} \r\n");
         assert_eq!(file.parse::<Identities>().unwrap().recipients(), [public.as_str()]);
         for (text, why) in [
             (public.as_str(), "line 1 is a public key"),

@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use etcd_operator_tls::pem_file;
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::{ClientConfigKey, ClientOptions};
 use reqwest::ClientBuilder;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WebPkiServerVerifier, verify_server_name};
-use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
@@ -36,8 +36,6 @@ pub(crate) enum PublicCas {
 pub(crate) enum TlsError {
     #[error("the CA contains no certificate in PEM format")]
     NoCertificate,
-    #[error("the CA is not valid PEM: {0}")]
-    Pem(#[source] rustls::pki_types::pem::Error),
     #[error(transparent)]
     Verifier(#[from] rustls::client::VerifierBuilderError),
     #[error(transparent)]
@@ -56,7 +54,8 @@ pub(crate) struct Http {
 impl Http {
     /// Trusts the certificates in `ca`, and the public CAs as `public` says.
     pub(crate) fn new(ca: Option<&[u8]>, public: PublicCas) -> Result<Self, TlsError> {
-        let given = ca.map(certificates).transpose()?.unwrap_or_default();
+        let given = pem_file::blocks(ca.unwrap_or_default(), "CERTIFICATE");
+        let given = Vec::from_iter(given.into_iter().map(CertificateDer::from));
         let mut roots = RootCertStore::empty();
         let (usable, _) = roots.add_parsable_certificates(given.iter().cloned());
         if ca.is_some() && usable == 0 {
@@ -119,12 +118,6 @@ impl HttpConnector for Http {
             .map(HttpClient::new)
             .map_err(|error| object_store::Error::Generic { store: "HTTP", source: error.into() })
     }
-}
-
-/// Like Go, this skips whatever surrounds the certificates.
-fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(pem);
-    CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().map_err(TlsError::Pem)
 }
 
 /// Also accepts a server that presents one of the given CA certificates itself, as Go and curl do.

@@ -11,6 +11,7 @@ use std::net::IpAddr;
 
 use etcd_operator_api::backup::{Bucket, S3Store};
 use etcd_operator_backup::{self as backup, AwsProfile, Encryption, GoogleKey, Provider, Redacted};
+use etcd_operator_types::text;
 use k8s_openapi::api::core::v1::{Secret, Service};
 use kube::Api;
 
@@ -218,11 +219,11 @@ fn google_provider(name: &str, secret: &Secret) -> Result<Provider, StoreError> 
     Ok(Provider::Google(Some(key)))
 }
 
-/// The value of a key, if it is UTF-8.
+/// The value of a key, if it is text. It may be a file that a user has saved.
 #[must_use]
 pub fn text(secret: &Secret, key: &str) -> Option<String> {
     let bytes = secret.data.as_ref()?.get(key)?;
-    String::from_utf8(bytes.0.clone()).ok()
+    text::decode_exactly(&bytes.0).map(String::from)
 }
 
 /// A non-empty value, without the trailing newline that it has if it was created from a file.

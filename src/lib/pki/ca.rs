@@ -200,8 +200,8 @@ impl Ca {
     pub fn renew(&self, cert: &str, usage: Usage, now: Timestamp) -> Option<String> {
         let issuers = tls::issuer_ids(cert.as_bytes(), self.pem.as_bytes());
         issuers.first().filter(|issuer| *issuer == self.id())?;
-        let (_, pem) = x509_parser::pem::parse_x509_pem(cert.as_bytes()).ok()?;
-        let parsed = pem.parse_x509().ok()?;
+        let der = tls::pem_file::first(cert.as_bytes(), "CERTIFICATE")?;
+        let (_, parsed) = x509_parser::parse_x509_certificate(&der).ok()?;
         let key = rcgen::SubjectPublicKeyInfo::from_der(parsed.public_key().raw).ok()?;
         let name = parsed.subject().iter_common_name().next()?.as_str().ok()?;
         let (ips, dns) = crate::names(cert);
@@ -453,7 +453,7 @@ mod tests {
             Ca::for_members("s", format!("{cert}{other}").as_bytes(), key.as_bytes()).map(drop)
         };
         with(&valid.pem()).unwrap();
-        for other in [crate::read::encode("CERTIFICATE", &negative), repeated] {
+        for other in [tls::pem_file::encode("CERTIFICATE", &negative), repeated] {
             assert!(with(&other).unwrap_err().to_string().contains("etcd cannot read"), "{other}");
         }
     }

@@ -4,11 +4,11 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use etcd_operator_api::member::{Certificates, EtcdMember};
+use etcd_operator_tls::pem_file;
 use etcd_operator_types::Timestamp;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::GeneralName;
-use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer as _;
 
 /// The validity period in seconds since 1970, or `None` if the certificate cannot be parsed.
@@ -152,13 +152,14 @@ fn subject(cert: &str) -> Option<Vec<u8>> {
 }
 
 fn requested_key(csr: &str) -> Option<Vec<u8>> {
-    let (_, pem) = parse_x509_pem(csr.as_bytes()).ok()?;
-    let (_, request) = X509CertificationRequest::from_der(&pem.contents).ok()?;
+    let der = pem_file::first(csr.as_bytes(), "CERTIFICATE REQUEST")?;
+    let (_, request) = X509CertificationRequest::from_der(&der).ok()?;
     Some(request.certification_request_info.subject_pki.raw.to_vec())
 }
 
 /// Extracts a field of the first certificate in `pem`.
 fn read<T>(pem: &str, field: impl FnOnce(&X509Certificate<'_>) -> T) -> Option<T> {
-    let (_, pem) = parse_x509_pem(pem.as_bytes()).ok()?;
-    pem.parse_x509().ok().as_ref().map(field)
+    let der = pem_file::first(pem.as_bytes(), "CERTIFICATE")?;
+    let (_, certificate) = X509Certificate::from_der(&der).ok()?;
+    Some(field(&certificate))
 }

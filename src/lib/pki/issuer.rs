@@ -4,10 +4,9 @@
 //! repeated attribute (`DC=com, DC=example`) and rejects multi-valued ones. So rcgen signs under a
 //! placeholder, which is then replaced.
 
+use etcd_operator_tls::pem_file::encode;
 use rcgen::{Certificate, CertificateParams, KeyIdMethod, KeyPair, PublicKeyData, SigningKey as _};
 use x509_parser::extensions::ParsedExtension;
-
-use super::read::encode;
 
 /// The issuer's place in a TBSCertificate, after version, serial number and signature algorithm.
 const ISSUER: usize = 3;

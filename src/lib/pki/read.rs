@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use pem::{EncodeConfig, LineEnding, Pem};
+use etcd_operator_tls::pem_file::{self, Pem, PemError, encode};
 use rcgen::{KeyPair, PublicKeyData as _};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
@@ -148,8 +148,7 @@ impl Parsed {
             && text.lines().all(is_readable_by_go)
             // The text is copied into every EtcdMember.
             && !text.contains("PRIVATE KEY")
-            && x509_parser::pem::parse_x509_pem(text.as_bytes())
-                .is_ok_and(|(_, first)| first.contents == self.der)
+            && pem_file::first(text.as_bytes(), "CERTIFICATE").is_some_and(|first| first == self.der)
     }
 }
 
@@ -180,18 +179,11 @@ fn signs_for_servers_and_clients(cert: &X509Certificate<'_>) -> bool {
 
 /// The PEM blocks of a file; none if it is DER.
 fn blocks(bytes: &[u8]) -> Result<Vec<Pem>, CaError> {
-    // Dropping what is not ASCII text takes care of byte order marks, UTF-16 and CRLF at once.
-    let text: String = bytes
-        .iter()
-        .filter(|byte| matches!(byte, b'\n' | b' '..=b'~'))
-        .map(|byte| char::from(*byte))
-        .collect();
-    let text: String = text.lines().map(|line| format!("{}\n", line.trim())).collect();
-    let blocks = pem::parse_many(&text).map_err(|error| CaError::Damaged(error.to_string()))?;
-    if blocks.len() < text.matches("-----BEGIN ").count() {
-        return Err(CaError::Damaged("a block has no END line".into()));
-    }
-    Ok(blocks)
+    let blocks: Result<_, _> = pem_file::every_block(bytes).into_iter().collect();
+    blocks.map_err(|error| match error {
+        PemError::MalformedFraming => CaError::Damaged("a block has no END line".into()),
+        other => CaError::Damaged(other.to_string()),
+    })
 }
 
 fn certificates(bytes: &[u8]) -> Result<Vec<Vec<u8>>, CaError> {
@@ -257,10 +249,6 @@ fn key_pair(der: &[u8]) -> Option<KeyPair> {
     std::iter::once(der)
         .chain(wrapped.iter().map(Vec::as_slice))
         .find_map(|pkcs8| KeyPair::try_from(pkcs8).ok())
-}
-
-pub(super) fn encode(label: &str, der: &[u8]) -> String {
-    pem::encode_config(&Pem::new(label, der), EncodeConfig::new().set_line_ending(LineEnding::LF))
 }
 
 /// Reads a certificate or key file. The limit keeps a wrong path, such as a device, from filling

@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use pem::{EncodeConfig, LineEnding, Pem};
 use ring::digest::{SHA256, digest};
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use x509_parser::certificate::X509Certificate;
 
 use crate::files::{certificates, parse};
-use crate::{Roots, Usage, chain, signature};
+use crate::{Roots, Usage, chain, pem_file, signature};
 
 /// The ID of a certificate in DER: the first 16 hexadecimal digits of the SHA-256 of its public
 /// key. A CA keeps its ID when it is renewed. Subjects would not do, because a new CA often has the
@@ -46,11 +45,10 @@ pub fn ca_ids(file: &[u8]) -> Vec<String> {
 /// The certificates of a PEM file that have this ID, in PEM.
 #[must_use]
 pub fn ca_with_id(file: &[u8], wanted: &str) -> String {
-    let config = EncodeConfig::new().set_line_ending(LineEnding::LF);
     certificates(file)
         .iter()
         .filter(|der| ca_id(der).is_some_and(|id| id == wanted))
-        .map(|der| pem::encode_config(&Pem::new("CERTIFICATE", der.as_ref()), config))
+        .map(|der| pem_file::encode("CERTIFICATE", der))
         .collect()
 }
 

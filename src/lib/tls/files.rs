@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use pem::Pem;
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
@@ -10,21 +9,10 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::num_bigint::BigUint;
 use x509_parser::x509::X509Version;
 
-use crate::{TlsError, provider};
-
-/// The PEM blocks whose label ends with `label`. Like Go, this skips whatever is not a whole block.
-fn blocks(text: &[u8], label: &str) -> Vec<Vec<u8>> {
-    let text = format!("\n{}", String::from_utf8_lossy(text).trim_start_matches('\u{feff}'));
-    text.split("\n-----BEGIN ")
-        .skip(1)
-        .filter_map(|rest| pem::parse(format!("-----BEGIN {rest}")).ok())
-        .filter(|block| block.tag().ends_with(label))
-        .map(Pem::into_contents)
-        .collect()
-}
+use crate::{TlsError, pem_file, provider};
 
 pub(crate) fn certificates(text: &[u8]) -> Vec<CertificateDer<'static>> {
-    blocks(text, "CERTIFICATE").into_iter().map(CertificateDer::from).collect()
+    pem_file::blocks(text, "CERTIFICATE").into_iter().map(CertificateDer::from).collect()
 }
 
 pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError> {
@@ -46,7 +34,7 @@ pub(crate) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, CertificateError>
 pub fn identity(chain: &[u8], key: &[u8]) -> Result<SingleCertAndKey, TlsError> {
     let chain = certificates(chain);
     let leaf = chain.first().and_then(|leaf| parse(leaf).ok()).ok_or(TlsError::NoCertificate)?;
-    let der = blocks(key, "PRIVATE KEY").into_iter().next().ok_or(TlsError::NoKey)?;
+    let der = pem_file::first(key, "PRIVATE KEY").ok_or(TlsError::NoKey)?;
     // Go detects a key's format from its content, and not from its PEM label.
     let forms = [
         PrivateKeyDer::Pkcs8(der.clone().into()),
@@ -70,8 +58,8 @@ impl Revoked {
     /// Reads a list in DER or PEM.
     #[must_use]
     pub fn parse(file: &[u8]) -> Option<Self> {
-        let blocks = blocks(file, "X509 CRL");
-        let (_, list) = x509_parser::parse_x509_crl(blocks.first().map_or(file, |der| der)).ok()?;
+        let block = pem_file::first(file, "X509 CRL");
+        let (_, list) = x509_parser::parse_x509_crl(block.as_deref().unwrap_or(file)).ok()?;
         Some(Self(
             list.iter_revoked_certificates().map(|revoked| revoked.serial().clone()).collect(),
         ))

@@ -11,6 +11,7 @@ mod files;
 mod insecure;
 mod mutual;
 mod names;
+pub mod pem_file;
 mod signature;
 mod syntax;
 

@@ -1,16 +1,20 @@
 //! The vocabulary that all components share. Nothing here does IO or reads a clock.
 
+pub mod flags;
 mod hex;
 mod ids;
 pub mod inspection;
+pub mod json;
 mod keeper;
 pub mod links;
 pub mod names;
 mod phase;
 mod ports;
 mod reason;
+mod sha256;
 mod size;
 mod syncs;
+pub mod text;
 mod time;
 pub mod url;
 mod version;
@@ -21,6 +25,7 @@ pub use keeper::{KeeperPhase, KeeperReason, Run};
 pub use phase::{AdoptionPhase, ClusterPhase, DefaultBackupPhase, PivotPhase, RestorePhase};
 pub use ports::Ports;
 pub use reason::{HoldReason, WaitFor};
+pub use sha256::Sha256;
 pub use size::Bytes;
 pub use syncs::Syncs;
 pub use time::Timestamp;

@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use etcd_operator_types::json::{items, text};
 use serde::Serialize;
 use serde_json::Value;
 use similar::TextDiff;
-
-use crate::json::{items, text};
 
 /// The fields that a diff leaves out, because the API server changes them along with any other.
 const BOOKKEEPING: [&str; 3] =

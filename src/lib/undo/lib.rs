@@ -33,7 +33,6 @@ mod change;
 mod churn;
 pub mod diff;
 mod journal;
-pub mod json;
 mod key;
 mod meta;
 pub mod object;

@@ -10,10 +10,10 @@ mod write;
 
 use std::fmt;
 
+use etcd_operator_types::json::{items, text};
 use serde_json::Value;
 
 pub use self::storage::is_deleted_with_claim;
-use crate::json::{items, text};
 use crate::resource::{Resource, encode};
 
 /// The kind of a CustomResourceDefinition.

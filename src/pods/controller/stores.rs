@@ -12,6 +12,7 @@ use etcd_operator_backup::history::{Moment, TimeZone};
 use etcd_operator_backup::{self as backup, Backup, Store};
 pub(crate) use etcd_operator_client::stores::StoreError;
 use etcd_operator_client::stores::configure_bucket;
+use etcd_operator_types::text;
 use kube::ResourceExt as _;
 
 pub(crate) use self::chains::sign_chain_to;
@@ -40,7 +41,7 @@ pub(crate) async fn sign(context: &Context, backup: &Bucket) -> Result<RemoteBac
 fn without_manifest(bucket: backup::Bucket, url: String) -> RemoteBackup {
     RemoteBackup {
         url,
-        ca: bucket.ca.map(|ca| String::from_utf8_lossy(&ca).into_owned()).unwrap_or_default(),
+        ca: bucket.ca.map(|ca| text::decode(&ca).into_owned()).unwrap_or_default(),
         address: bucket.address.map(|address| address.to_string()).unwrap_or_default(),
         db_bytes: 0,
         db_sha256: String::new(),

@@ -7,6 +7,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use etcd_operator_bed::layout::Node;
+use etcd_operator_etcd::yaml;
 use serde_json::Value;
 
 use super::restore::{markers, restore};
@@ -80,7 +81,7 @@ fn the_default_backup_stays_within_its_share_and_still_undeletes_and_restores() 
 /// Returns the size of the file system, as the kubelet sees it.
 fn use_small_disk_and_default_thresholds(fixture: &Fixture, node: &Node) -> u64 {
     let file = fixture.bed.layout.disk(node, "var/lib/kubelet/config.yaml");
-    let mut config: Value = serde_yaml_ng::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    let mut config: Value = yaml::decode(&std::fs::read(&file).unwrap()).unwrap();
     config.as_object_mut().unwrap().remove("evictionHard").unwrap();
     std::fs::write(file, config.to_string()).unwrap();
     fixture.bed.use_small_loop_disks(DISK_BYTES).unwrap();

@@ -4,6 +4,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use etcd_operator_etcd::yaml;
 use serde_json::{Value, json};
 
 use crate::support::objects::{NAMESPACE, kubectl, wait_ready};
@@ -40,7 +41,7 @@ fn pod_monitor(fixture: &Fixture) -> Value {
     let text = String::from_utf8_lossy(&rendered.stdout);
     let document =
         text.split("\n---").find(|document| document.contains("name: etcd-members-kube-etcd"));
-    serde_yaml_ng::from_str(document.unwrap_or_else(|| panic!("{}", text_of(&rendered)))).unwrap()
+    yaml::decode(document.unwrap_or_else(|| panic!("{}", text_of(&rendered))).as_bytes()).unwrap()
 }
 
 /// What Prometheus's pod discovery would find. Debian builds it without that.

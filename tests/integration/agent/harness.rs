@@ -10,6 +10,7 @@ use etcd_operator_agent::AgentArgs;
 use etcd_operator_api::member::{Certificates, EtcdMember, EtcdMemberSpec};
 use etcd_operator_client::{ApiServers, ClientOptions};
 use etcd_operator_etcd::client::{EtcdClient, Tls};
+use etcd_operator_etcd::yaml;
 use etcd_operator_test_etcd::{Member, Timeouts, etcd_bin, temp_dir};
 use k8s_openapi::api::core::v1::Namespace;
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
@@ -245,8 +246,7 @@ impl Bed {
             },
         });
         let folder = self.agent_args().static_pod_path;
-        std::fs::write(folder.join("boot-etcd.yaml"), serde_yaml_ng::to_string(&manifest).unwrap())
-            .unwrap();
+        std::fs::write(folder.join("boot-etcd.yaml"), yaml::encode(&manifest).unwrap()).unwrap();
         boot
     }
 

@@ -1,6 +1,6 @@
 //! The manifests in the documents are accepted by a real API server.
 
-use serde::Deserialize as _;
+use etcd_operator_etcd::yaml;
 use serde_json::Value;
 
 use super::harness::{Api, ROOT};
@@ -10,10 +10,8 @@ use crate::wait::timeout_flag;
 /// The Kubernetes objects in a YAML block. Other YAML, such as Helm values or a kustomization, has
 /// no kind or no name.
 fn objects(block: &Block) -> Vec<Value> {
-    let documents = serde_yaml_ng::Deserializer::from_str(&block.text);
-    let values = documents.map(|document| {
-        Value::deserialize(document).unwrap_or_else(|error| panic!("{}: {error}", block.place))
-    });
+    let values = yaml::decode_all(block.text.as_bytes());
+    let values = values.unwrap_or_else(|error| panic!("{}: {error}", block.place)).into_iter();
     values.filter(|value| value["kind"].is_string() && value["metadata"].is_object()).collect()
 }
 

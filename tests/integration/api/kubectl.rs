@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
+use etcd_operator_etcd::yaml;
 use serde_json::{Value, json};
 
 use super::harness::{Api, BOOT_ENDPOINT, Running, cluster, self_hosted};
@@ -467,8 +468,7 @@ fn missing_permissions_are_reported(admin: &User) {
     let api = admin.api;
     api.ok(&["create", "serviceaccount", "jane", "-n", NAMESPACE], None);
     let token = api.ok(&["create", "token", "jane", "-n", NAMESPACE], None);
-    let mut config: Value =
-        serde_yaml_ng::from_str(&std::fs::read_to_string(&admin.kubeconfig).unwrap()).unwrap();
+    let mut config: Value = yaml::decode(&std::fs::read(&admin.kubeconfig).unwrap()).unwrap();
     config["users"][0]["user"] = json!({"token": token.trim()});
     let kubeconfig = api.folder.path().join("jane.kubeconfig");
     std::fs::write(&kubeconfig, config.to_string()).unwrap();

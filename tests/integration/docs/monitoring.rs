@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use etcd_operator_client::{ApiCall, CallObserver};
 use etcd_operator_controller::metrics::{GAUGES, Metrics, Outcome, Sample};
+use etcd_operator_etcd::yaml;
 use etcd_operator_types::Timestamp;
 
 use super::read;
@@ -11,7 +12,7 @@ use super::read;
 /// The alerting rules.
 pub fn rules() -> Vec<serde_json::Value> {
     let file: serde_json::Value =
-        serde_yaml_ng::from_str(&read("deploy/monitoring/rules.yaml")).unwrap();
+        yaml::decode(read("deploy/monitoring/rules.yaml").as_bytes()).unwrap();
     file["groups"]
         .as_array()
         .unwrap()

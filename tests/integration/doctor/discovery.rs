@@ -1,5 +1,6 @@
 //! How `doctor` finds an etcd and its credentials.
 
+use etcd_operator_etcd::yaml;
 use serde_json::{Map, json};
 
 use super::harness::{Cluster, JSON_LOG, Machine as _, WITH_SYNCS, doctor, operator, text};
@@ -28,7 +29,7 @@ fn a_healthy_cluster_has_no_finding_however_it_is_configured_and_nothing_is_chan
         }
     }
     let config: Map<_, _> = serde_json::from_value(config).unwrap();
-    let file = by_file.write("etcd.yml", &serde_yaml_ng::to_string(&config).unwrap());
+    let file = by_file.write("etcd.yml", &yaml::encode(&config).unwrap());
     by_file.flags = vec!["--config-file".into(), file.display().to_string()];
     cluster.start_all();
 

@@ -5,6 +5,7 @@ use std::net::TcpListener;
 use std::os::unix::fs::FileExt as _;
 
 use etcd_operator_bed::small_disk::SmallDisk;
+use etcd_operator_etcd::yaml;
 use serde_json::json;
 
 use super::harness::{Cluster, Machine as _, Member};
@@ -18,7 +19,7 @@ fn static_pod(member: &Member, name: &str, flags: &[String]) {
         "metadata": {"name": name, "namespace": "kube-system", "annotations": annotations},
         "spec": {"containers": [{"name": name, "command": command}]},
     });
-    let text = serde_yaml_ng::to_string(&pod).unwrap();
+    let text = yaml::encode(&pod).unwrap();
     member.write(&format!("etc/kubernetes/manifests/{name}.yaml"), &text);
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 
 use etcd_operator_agent::relay::Relay;
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::kubeadm::{MANIFEST, Manifest, restore_original};
 use etcd_operator_relay::protocol::write::{AttemptId, Receipt};
 use etcd_operator_relay::wire::frame;
@@ -36,7 +37,7 @@ fn the_stand_in_gives_kubeadms_manifest_back_with_and_without_the_saved_copy() {
         restore_original(&file, &stand_in, &paths).unwrap();
         read(&file)
     };
-    let pod = |text: &str| serde_yaml_ng::from_str::<Value>(text).unwrap();
+    let pod = |text: &str| yaml::decode(text.as_bytes()).unwrap();
     assert_eq!(pod(&released()), pod(&fixture("kubeadm-etcd.yaml")));
     put(&paths.original_manifest(), "kubeadm-etcd.yaml");
     assert_eq!(released(), fixture("kubeadm-etcd.yaml"));

@@ -1,6 +1,7 @@
 //! The CRDs, as `etcd-operator crds` writes them. Descriptions and validation messages are free to
 //! change.
 
+use etcd_operator_etcd::yaml;
 use serde_json::Value;
 
 use super::facts::{Facts, released};
@@ -12,7 +13,7 @@ fn crd_schemas() {
     assert!(binary::command("crds --out").arg(out.path()).status().unwrap().success());
     let mut facts = Facts::default();
     for file in files_below(out.path()) {
-        let crd: Value = serde_yaml_ng::from_str(&read(&file)).unwrap();
+        let crd: Value = yaml::decode(read(&file).as_bytes()).unwrap();
         let spec = &crd["spec"];
         let kind = text(&spec["names"]["kind"]);
         facts.add(format!("{kind} file {}", file.file_name().unwrap().display()));

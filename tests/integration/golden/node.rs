@@ -5,6 +5,7 @@ use std::path::Path;
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_agent::stored::{Replace, write_manifest};
 use etcd_operator_etcd::client::{Member, Members};
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::contract::Paths;
 use etcd_operator_node::kubeadm;
 use etcd_operator_node::render::{InitialCheck, Start, flags, parse_version};
@@ -68,7 +69,7 @@ fn paths_on_nodes() {
 /// The kubelet restarts etcd when the pod in its manifest changes. The release wrote YAML, and
 /// today it is JSON.
 fn pod(manifest: &str) -> Value {
-    serde_yaml_ng::from_str(manifest).unwrap()
+    yaml::decode(manifest.as_bytes()).unwrap()
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use etcd_operator_etcd::yaml;
 use serde_json::{Value, json};
 
 use super::harness::{Cluster, IMAGE, ROOT, Run, Shell, objects};
@@ -170,7 +171,7 @@ fn the_chart_refuses_bad_values_and_ships_the_monitoring_files() {
         |name: &str| std::fs::read_to_string(format!("{ROOT}/deploy/monitoring/{name}")).unwrap();
     assert_eq!(
         objects["PrometheusRule etcd-operator"]["spec"],
-        serde_yaml_ng::from_str::<Value>(&file("rules.yaml")).unwrap()
+        yaml::decode(file("rules.yaml").as_bytes()).unwrap()
     );
     assert_eq!(
         objects["ConfigMap etcd-operator-dashboard"]["data"]["etcd-operator.json"],

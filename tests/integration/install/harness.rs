@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, SystemTime};
 
+use etcd_operator_etcd::yaml;
 use etcd_operator_test_etcd::temp_dir;
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::api_server::ApiServer;
@@ -303,9 +303,8 @@ impl Cluster {
 }
 
 /// The objects of a YAML stream, by kind and name.
-pub fn objects(yaml: &str) -> BTreeMap<String, Value> {
-    let documents = serde_yaml_ng::Deserializer::from_str(yaml)
-        .map(|document| Value::deserialize(document).unwrap());
+pub fn objects(stream: &str) -> BTreeMap<String, Value> {
+    let documents = yaml::decode_all(stream.as_bytes()).unwrap().into_iter();
     let key = |object: &Value| {
         format!(
             "{} {}",

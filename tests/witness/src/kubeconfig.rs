@@ -65,7 +65,7 @@ impl Access {
     /// Reads a kubeconfig's current context, or its only one.
     pub fn read(path: &Path) -> Result<Self, WitnessError> {
         let invalid = |reason: String| WitnessError::Content { path: path.into(), reason };
-        let config: Kubeconfig = serde_yaml_ng::from_slice(&read(path)?)
+        let config: Kubeconfig = serde_saphyr::from_slice(&read(path)?)
             .map_err(|error| invalid(format!("not a kubeconfig: {error}")))?;
         let context = match &config.current_context {
             Some(name) if !name.is_empty() => find(&config.contexts, name),

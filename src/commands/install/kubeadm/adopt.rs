@@ -18,6 +18,7 @@ use etcd_operator_command::progress::Follower;
 use etcd_operator_command::timeout::parse_seconds;
 use etcd_operator_node::kubeadm::Member;
 use etcd_operator_types::AdoptionPhase;
+use etcd_operator_types::json::{set, text};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::{Api, Client};
@@ -35,7 +36,7 @@ use crate::desired::Desired;
 use crate::error::InstallError;
 use crate::installed::{CONTROL_PLANE_LABEL, Installed};
 use crate::kubeadm_dirs::KubeadmDirs;
-use crate::objects::{self, text};
+use crate::objects;
 use crate::retry::{self, Creation, retried};
 use crate::{await_installed, ca, install, paths, settings};
 
@@ -180,10 +181,7 @@ async fn install_operator(
 
 /// Whether an earlier run has completed the adoption.
 fn is_adopted(installed: &Installed) -> bool {
-    installed
-        .clusters
-        .iter()
-        .any(|cluster| text(cluster, "/status/kubeadm/phase") == Some("Adopted"))
+    installed.clusters.iter().any(|cluster| text(cluster, "/status/kubeadm/phase") == "Adopted")
 }
 
 /// Whether no adoption has been requested yet. Only then is a lost node a reason to refuse, because
@@ -364,9 +362,9 @@ impl AdoptArgs {
         let keys = if self.check { self.keys.for_check() } else { self.keys.clone() };
         let written = if let Some(existing) = &existing {
             let mut patch = json!({"spec": keys.spec_patch()});
-            objects::set(&mut patch, "/spec/kubeadm", json!(kubeadm));
+            set(&mut patch, "/spec/kubeadm", json!(kubeadm));
             if let Some(wanted) = self.backup.spec() {
-                objects::set(&mut patch, "/spec/defaultBackup", wanted);
+                set(&mut patch, "/spec/defaultBackup", wanted);
             }
             retry::resume(api, existing, &patch, asks_to_stop).await
         } else {

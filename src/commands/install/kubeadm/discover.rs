@@ -149,7 +149,7 @@ mod tests {
     }
 
     fn etcd(node: &str, text: &str) -> Pod {
-        let mut pod: Pod = serde_yaml_ng::from_str(text).unwrap();
+        let mut pod: Pod = etcd_operator_node::control_plane::manifests::decode(text).unwrap();
         pod.spec.as_mut().unwrap().node_name = Some(node.into());
         pod
     }

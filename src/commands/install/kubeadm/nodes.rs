@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use etcd_operator_api::quantity;
 use etcd_operator_backup::DiskReserve;
+use etcd_operator_types::json::optional_text;
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::api::ListParams;
@@ -11,7 +12,6 @@ use kube::{Api, Client, ResourceExt as _};
 use serde_json::Value;
 
 use crate::error::InstallError;
-use crate::objects::text;
 use crate::retry::retried;
 
 /// The most that the member's pod, the relay, the agent and two controllers request together.
@@ -116,7 +116,9 @@ fn threshold(node: &Node, configz: &Value) -> Option<u64> {
     };
     let config = configz.get("kubeletconfig")?;
     let amounts = ["evictionHard", "evictionSoft"].into_iter().flat_map(|kind| {
-        SIGNALS.into_iter().filter_map(move |signal| text(config, &format!("/{kind}/{signal}")))
+        SIGNALS
+            .into_iter()
+            .filter_map(move |signal| optional_text(config, &format!("/{kind}/{signal}")))
     });
     amounts.map(percent).try_fold(0, |highest, percent| Some(highest.max(percent?)))
 }

@@ -8,6 +8,7 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::say;
 use etcd_operator_command::timeout::parse_seconds;
+use etcd_operator_types::json::{optional_text, set, text};
 use kube::{Api, Client};
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ use crate::args::Connection;
 use crate::default_backup;
 use crate::error::InstallError;
 use crate::installed::Installed;
-use crate::objects::{self, set, text};
+use crate::objects;
 use crate::retry;
 use crate::uninstall;
 
@@ -80,7 +81,7 @@ async fn release(args: &ReleaseArgs) -> Result<(), KubeadmError> {
     let client = args.connection.connect().await.map_err(InstallError::from)?.client();
     let installed = Installed::read(&client, None).await?;
     let datastore = installed.datastore();
-    if let Some(name) = datastore.and_then(|cluster| text(cluster, "/metadata/name"))
+    if let Some(name) = datastore.and_then(|cluster| optional_text(cluster, "/metadata/name"))
         && !args.node.may_mean(&installed.namespace, name)
     {
         return Err(KubeadmError::refused(format!(
@@ -141,7 +142,7 @@ async fn release_cluster(
     if args.allow_pause {
         set(&mut patch, "/spec/kubeadm/allowPause", true);
     }
-    if args.retry && has_failed(text(adopted, "/status/reason").unwrap_or_default()) {
+    if args.retry && has_failed(text(adopted, "/status/reason")) {
         set(&mut patch, "/spec/kubeadm/attempt", attempt + 1);
     }
     let cluster = retry::merge(&api, name, &patch).await;

@@ -9,6 +9,7 @@ use etcd_operator_api::backup::{AbsStore, Bucket, GcsStore, S3Store};
 use etcd_operator_backup::{
     self as backup, Address, AwsProfile, Credentials, GoogleKey, Location, Provider,
 };
+use etcd_operator_types::text;
 use kube::ResourceExt as _;
 
 use super::existing::{Existing, ca_secret, credentials_secret};
@@ -94,7 +95,7 @@ impl Destination {
 
         let mut entries = found.unwrap_or_default();
         if let Some(ca) = &local.ca {
-            entries.insert(CA, Some(String::from_utf8_lossy(ca).into_owned()));
+            entries.insert(CA, Some(text::decode(ca).into_owned()));
         }
         check_not_shared(&entries, existing)?;
         Ok(Self { spec, entries, local: Some(local) })
@@ -172,9 +173,9 @@ fn spec_of(local: &backup::Bucket, earlier: Option<&Bucket>, secrets: SecretName
 fn read_google_key(provider: &mut Provider) -> Result<(), Refusal> {
     let file = std::env::var_os(GOOGLE_KEY_FILE).filter(|path| !path.is_empty());
     if let (Provider::Google(key), Some(path)) = (provider, file) {
-        let json = std::fs::read_to_string(&path);
+        let json = std::fs::read(&path);
         let json = json.map_err(|source| Refusal::File { path: path.into(), source })?;
-        let json = json.trim_start_matches('\u{feff}').to_owned();
+        let json = text::decode(&json).into_owned();
         *key = Some(GoogleKey::ServiceAccount(backup::Redacted(json)));
     }
     Ok(())

@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use etcd_operator_api::cluster::BackupEncryption;
 use etcd_operator_backup::{Identities, check_recipients, directory_of};
+use etcd_operator_types::text;
 
 use super::existing::{Existing, identities_in};
 use super::refusal::Refusal;
@@ -127,7 +128,7 @@ impl KeyFile {
         }
         let (keys, is_new) = match std::fs::read(path) {
             Ok(bytes) => {
-                let keys = String::from_utf8_lossy(&bytes).parse::<Identities>();
+                let keys = text::decode(&bytes).parse::<Identities>();
                 let hint = "For a new key, name a file that does not exist";
                 (keys.map_err(|error| unusable(path, format!("{error}. {hint}")))?, false)
             }

@@ -4,6 +4,7 @@
 use etcd_operator_api::backup::{Bucket, RestoreDrill, StorageType};
 use etcd_operator_api::cluster::BackupEncryption;
 use etcd_operator_api::{EtcdBackup, EtcdBackupSpec, EtcdCluster};
+use etcd_operator_etcd::yaml;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Patch, PatchParams, PostParams};
@@ -207,7 +208,7 @@ impl<'a> Plan<'a> {
                 self.cluster_fields()
             );
         }
-        Ok(text + &serde_saphyr::to_string(&manifest)?)
+        Ok(text + &yaml::encode(&manifest)?)
     }
 }
 

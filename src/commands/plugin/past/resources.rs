@@ -1,7 +1,7 @@
 //! Discovery, and requests for objects of any resource as plain JSON.
 
 use etcd_operator_command::api_error::{self, is_of_webhook};
-use etcd_operator_undo::json::text;
+use etcd_operator_types::json::{set, text};
 use etcd_operator_undo::{Key, Resource, encode};
 use kube::Client;
 use kube::core::discovery::v2::{APIGroupDiscovery, APIGroupDiscoveryList, APIVersionDiscovery};
@@ -153,7 +153,7 @@ pub(crate) fn unless_changed(live: &Value, mut patch: Value) -> Value {
     let version = text(live, "/metadata/resourceVersion");
     if let Some(patch) = patch.as_object_mut() {
         let metadata = patch.entry("metadata").or_insert_with(|| serde_json::json!({}));
-        etcd_operator_undo::json::set(metadata, "", "resourceVersion", version);
+        set(metadata, "/resourceVersion", version);
     }
     patch
 }

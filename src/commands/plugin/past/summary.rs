@@ -5,7 +5,8 @@ use etcd_operator_backup::history::{Moment, MomentError};
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{Output, errln, say};
 use etcd_operator_past::{Question, Span};
-use etcd_operator_undo::{Event, Kind, Pattern, Query, Selector, Summary, Verb, json};
+use etcd_operator_types::json::{remove, set};
+use etcd_operator_undo::{Event, Kind, Pattern, Query, Selector, Summary, Verb};
 use serde::Serialize;
 
 use super::{Past, Place, SourceFlags, describe_churn, reaches, shown};
@@ -103,9 +104,9 @@ impl SummaryFlags {
 impl Row {
     fn new(event: &Event, undo: Option<String>) -> serde_json::Result<Self> {
         let mut fields = serde_json::to_value(event)?;
-        json::set(&mut fields, "", "time", event.time.map(shown));
+        set(&mut fields, "/time", event.time.map(shown));
         // Only the command in `undo` needs this field.
-        json::remove(&mut fields, "", &["lastCauseRevision"]);
+        remove(&mut fields, "", &["lastCauseRevision"]);
         Ok(Self { event: fields, count: event.count(), undo })
     }
 }

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use clap::{ArgMatches, Args, FromArgMatches};
 use etcd_operator_etcd::usage::RENAMED;
 use etcd_operator_past::Keys;
-use etcd_operator_undo::json::text;
+use etcd_operator_types::json::text;
 use etcd_operator_undo::{Key, Kind, Pattern, Resource, Selector};
 use serde_json::Value;
 

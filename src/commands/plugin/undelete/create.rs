@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 
 use etcd_operator_client::retry::ApiFailure;
 use etcd_operator_command::output::say;
-use etcd_operator_undo::json::{items, remove, set, text};
+use etcd_operator_types::json::{items, remove, set, text};
 use etcd_operator_undo::object::{JOB, is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Object, Resource};
 use http::StatusCode;
@@ -124,7 +124,7 @@ impl<'a> Creator<'a> {
             SetOwners::Now => self.live_owners(object).await?,
             SetOwners::Later => Vec::new(),
         };
-        set(&mut new, "/metadata", "ownerReferences", references);
+        set(&mut new, "/metadata/ownerReferences", references);
         self.prepare_claim(step).await?;
         let live = self.create_or_find(object, new, set_owners).await?;
         self.record(object, live);
@@ -327,7 +327,7 @@ impl<'a> Creator<'a> {
             match self.live_uid(object, reference).await? {
                 Some(uid) => {
                     let mut reference = reference.clone();
-                    set(&mut reference, "", "uid", uid);
+                    set(&mut reference, "/uid", uid);
                     references.push(reference);
                 }
                 None if is_planned => return Err(Failure::NoOwner(owner)),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::progress::Follower;
-use etcd_operator_undo::json::{items, text};
+use etcd_operator_types::json::{items, text};
 use etcd_operator_undo::object::{is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Key, Pattern, Query, Resource, encode};
 use futures::{StreamExt as _, TryStreamExt as _};

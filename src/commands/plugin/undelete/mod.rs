@@ -24,7 +24,7 @@ use etcd_operator_client::process::shutdown_signal;
 use etcd_operator_command::moment::parse_moment;
 use etcd_operator_command::output::{ask, confirm, count, errln, say};
 use etcd_operator_past::Span;
-use etcd_operator_undo::json::text;
+use etcd_operator_types::json::text;
 use etcd_operator_undo::{Query, Resource};
 
 use self::plan::Step;

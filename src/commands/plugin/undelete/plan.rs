@@ -6,7 +6,7 @@
 
 use std::collections::HashSet;
 
-use etcd_operator_undo::json::{items, text};
+use etcd_operator_types::json::{items, text};
 use etcd_operator_undo::object::{CLAIM, VOLUME, is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Deletion, Object, diff};
 use futures::{StreamExt as _, TryStreamExt as _};

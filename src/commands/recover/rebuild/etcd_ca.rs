@@ -14,10 +14,11 @@ use etcd_operator_command::links::KEY_LEAKED;
 use etcd_operator_node::ca_keys::{self, CaKeys};
 use etcd_operator_pki::{Ca, Parsed};
 use etcd_operator_tls::ca_ids;
+use etcd_operator_types::json::text;
 
 use super::error::{Result, failed};
 use super::machine::Machine;
-use super::objects::{Datastore, Objects, text};
+use super::objects::{Datastore, Objects};
 
 /// What becomes of etcd's CA.
 pub(super) struct Choice {

@@ -33,6 +33,7 @@ use etcd_operator_command::mode::Mode;
 use etcd_operator_command::output::{Output, ask, say};
 use etcd_operator_command::runtime::{self, IN_DOUBT};
 use etcd_operator_plan::sources::{Choice, Consent};
+use etcd_operator_types::json::text;
 
 pub use self::args::RebuildArgs;
 pub use self::boot::PreparedBoot;
@@ -41,7 +42,7 @@ use self::error::{RebuildError, Result, failed, refuse};
 use self::journal::Journal;
 use self::kubeadm::{NewNode, Step};
 use self::machine::Machine;
-use self::objects::{Objects, text};
+use self::objects::Objects;
 use self::plan::{Outcome, Plan, Report};
 use self::source::Unpacked;
 

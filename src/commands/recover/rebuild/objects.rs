@@ -6,7 +6,7 @@ use std::path::Path;
 use etcd_operator_backup::datastore::current_values;
 use etcd_operator_backup::keys::Bundle;
 use etcd_operator_command::mode::Mode;
-pub(super) use etcd_operator_node::kubeadm::documents::text;
+use etcd_operator_types::json::text;
 use serde_json::Value;
 
 use super::error::{Result, failed};

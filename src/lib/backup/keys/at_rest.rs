@@ -11,12 +11,13 @@ use base64::Engine as _;
 use base64::alphabet;
 use base64::engine::general_purpose::{GeneralPurpose, PAD};
 use etcd_operator_etcd::db::{Db, DbError};
+use etcd_operator_types::json::{items, optional_text, strings};
 use serde_json::Value;
 use strum::VariantArray as _;
 
 use super::bundle::{Bundle, ENCRYPTION_FLAG};
 use super::ciphers::Cipher;
-use super::component::{items, parse_document, text};
+use super::component::parse_document;
 use super::objects::{Resource, data_of};
 use crate::error::Error;
 
@@ -70,7 +71,7 @@ impl EncryptionConfig {
         let Some(file) = bundle.file_of(ENCRYPTION_FLAG) else { return Some(Self::default()) };
         let document = parse_document(file.content())?;
         let rules: Vec<_> =
-            items(&document, "/resources").map(parse_rule).collect::<Option<_>>()?;
+            items(&document, "/resources").iter().map(parse_rule).collect::<Option<_>>()?;
         (!rules.is_empty()).then_some(Self { rules })
     }
 
@@ -138,19 +139,19 @@ fn parse_rule(rule: &Value) -> Option<Rule> {
         if provider.get("identity").is_some_and(Value::is_object) {
             providers.push(Provider::Identity);
         }
-        if let Some(name) = text(provider, "/kms/name") {
+        if let Some(name) = optional_text(provider, "/kms/name") {
             providers.push(Provider::Kms { name: name.to_owned() });
         }
         for &cipher in Cipher::VARIANTS {
             for key in items(provider, &format!("/{cipher}/keys")) {
-                let name = text(key, "/name")?.to_owned();
-                let encoded = text(key, "/secret")?.replace(['\r', '\n'], "");
+                let name = optional_text(key, "/name")?.to_owned();
+                let encoded = optional_text(key, "/secret")?.replace(['\r', '\n'], "");
                 let secret = GO_BASE64.decode(encoded).ok()?;
                 providers.push(Provider::Key { cipher, name, secret });
             }
         }
     }
-    let resources = items(rule, "/resources").filter_map(Value::as_str).map(str::to_owned);
+    let resources = strings(rule, "/resources").map(str::to_owned);
     Some(Rule { resources: resources.collect(), providers })
 }
 

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use etcd_operator_etcd::db::field;
+use etcd_operator_types::json::optional_text;
 use serde::de::IgnoredAny;
 use serde_json::Value;
-
-use super::component::text;
 
 /// The prefix of an object in protobuf. A `runtime.Unknown` follows, with the type (1) and the object (2).
 const PROTOBUF: &[u8] = b"k8s\0";
@@ -48,7 +47,8 @@ impl<'a> Resource<'a> {
 
 fn api_version(object: &[u8]) -> Option<String> {
     let Some(unknown) = object.strip_prefix(PROTOBUF) else {
-        return text(&serde_json::from_slice(object).ok()?, "/apiVersion").map(str::to_owned);
+        return optional_text(&serde_json::from_slice(object).ok()?, "/apiVersion")
+            .map(str::to_owned);
     };
     String::from_utf8(first(first(unknown, 1)?, 1)?.to_vec()).ok()
 }
@@ -73,7 +73,7 @@ pub(super) fn data_of(object: &[u8]) -> Option<Data> {
 fn data_of_json(object: &[u8]) -> Option<Data> {
     let object: Value = serde_json::from_slice(object).ok()?;
     let decode = |(name, value): (&String, &Value)| {
-        let bytes = match text(&object, "/kind")? {
+        let bytes = match optional_text(&object, "/kind")? {
             "Secret" => STANDARD.decode(value.as_str()?).ok()?,
             _ => value.as_str()?.into(),
         };

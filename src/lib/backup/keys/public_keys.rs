@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_tls::pem_file::{self, Pem};
 use rustls::crypto::ring::sign::any_supported_type;
 use rustls::pki_types::PrivateKeyDer;
 
@@ -49,13 +50,9 @@ pub(super) fn key_paths(certificate: &Path) -> [PathBuf; 2] {
     [certificate.with_extension("key"), certificate.with_file_name(format!("{stem}-key.pem"))]
 }
 
-/// The contents of the blocks whose label ends with `label`. Like Go, this skips broken blocks.
+/// The contents of the intact blocks whose label ends with `label`. A private key is a secret even
+/// where Go would skip it.
 fn blocks(file: &[u8], label: &str) -> Vec<Vec<u8>> {
-    String::from_utf8_lossy(file)
-        .split("-----BEGIN ")
-        .skip(1)
-        .filter_map(|rest| pem::parse(format!("-----BEGIN {rest}")).ok())
-        .filter(|block| block.tag().ends_with(label))
-        .map(pem::Pem::into_contents)
-        .collect()
+    let intact = pem_file::every_block(file).into_iter().flatten();
+    intact.filter(|block| block.tag().ends_with(label)).map(Pem::into_contents).collect()
 }

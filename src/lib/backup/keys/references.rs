@@ -5,9 +5,10 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_types::json::text;
 use serde_json::Value;
 
-use super::component::{Flag, parse_document, text};
+use super::component::{Flag, parse_document};
 
 /// How the names of the flags that take an input file end.
 const FILE_FLAGS: [&str; 7] =
@@ -49,7 +50,7 @@ pub(super) fn in_file(path: &Path, content: &[u8]) -> Vec<PathBuf> {
     let Some(document) = parse_document(content) else { return Vec::new() };
     let mut fields = FILE_FIELDS.to_vec();
     // In other kinds, `path` is part of a URL.
-    if text(&document, "/kind") == Some("AdmissionConfiguration") {
+    if text(&document, "/kind") == "AdmissionConfiguration" {
         fields.push("path");
     }
     let directory = path.parent().unwrap_or(path);

@@ -9,9 +9,9 @@ use std::path::Path;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use etcd_operator_etcd::db::{Db, DbError, Field, bytes_of};
+use etcd_operator_types::json::optional_text;
 
 use super::at_rest::{EncryptionConfig, Unreadable, key_label};
-use super::component::text;
 use super::objects::{Data, Resource, data_of};
 
 /// The ConfigMap in which the API server publishes the CAs of its clients.
@@ -84,7 +84,7 @@ impl Evidence {
 fn token_key_id(secret: &[u8]) -> Option<String> {
     let token = data_of(secret)?.remove("token")?;
     let header = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').next()?).ok()?;
-    text(&serde_json::from_slice(&header).ok()?, "/kid").map(str::to_owned)
+    optional_text(&serde_json::from_slice(&header).ok()?, "/kid").map(str::to_owned)
 }
 
 /// Visits the key and the newest value of everything that is not deleted.

@@ -5,6 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
+use etcd_operator_types::text;
+
 use super::address::{BucketUrl, Scheme, Settings};
 use crate::aws::{AwsProfile, AwsProfileError, Environment, profile_files, variable};
 use crate::bucket::{Bucket, Credentials, Encryption, GoogleKey, Provider, Redacted};
@@ -72,7 +74,8 @@ fn bucket(path: &str, endpoint: Option<String>, provider: Provider) -> Bucket {
 /// The URL wins over a variable, and that over the profile, as in the AWS command line.
 fn s3(path: &str, settings: Settings, variable: Environment<'_>) -> Result<Bucket, Error> {
     let [credentials_file, config_file] = profile_files(variable)
-        .map(|file| file.and_then(|file| std::fs::read_to_string(file).ok()).unwrap_or_default());
+        .map(|file| file.and_then(|file| std::fs::read(file).ok()).unwrap_or_default())
+        .map(|bytes| text::decode(&bytes).into_owned());
     let named = variable("AWS_PROFILE");
     let name = named.as_deref().unwrap_or("default");
     let (profile, missing_key) = AwsProfile::read_named(name, &credentials_file, &config_file);

@@ -8,10 +8,10 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use etcd_operator_etcd::yaml;
 use serde_json::Value;
 
 use super::manifest::Manifest;
-use super::yaml;
 
 /// Where kubeadm writes its kubeconfigs. Unlike the certificates' directory, it is not a setting.
 pub const KUBECONFIG_DIR: &str = "/etc/kubernetes";

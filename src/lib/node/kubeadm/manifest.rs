@@ -3,10 +3,12 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use etcd_operator_etcd::yaml;
+use etcd_operator_types::json::{items, optional_text, strings, text};
 use serde_json::{Value, json};
 
+use super::Arguments;
 use super::error::ManifestError;
-use super::{Arguments, yaml};
 
 /// The annotation that marks a stand-in. Its value is the fields that the stand-in lacks.
 pub(super) const REPLACED: &str = "etcd.database.coreos.com/replaced";
@@ -76,8 +78,8 @@ impl Manifest {
     fn decode(bytes: Vec<u8>) -> Result<Self, ManifestError> {
         let mut pod = yaml::decode(&bytes)?;
         let is_main =
-            |container: &Value| matches!(text(container, "/name"), Some("etcd" | "kube-apiserver"));
-        let index = items(pod.pointer("/spec/containers")).position(is_main).unwrap_or(0);
+            |container: &Value| matches!(text(container, "/name"), "etcd" | "kube-apiserver");
+        let index = items(&pod, "/spec/containers").iter().position(is_main).unwrap_or(0);
         let container = format!("/spec/containers/{index}");
         if !pod.pointer(&container).is_some_and(Value::is_object) {
             return Err(ManifestError::NotAPod);
@@ -88,8 +90,8 @@ impl Manifest {
         if is_stand_in {
             remove_additions(&mut pod, &container);
         }
-        let words_of = |field: &str| items(pod.pointer(&format!("{container}/{field}")));
-        let words = words_of("command").chain(words_of("args")).filter_map(Value::as_str);
+        let words_of = |field: &str| strings(&pod, &format!("{container}/{field}"));
+        let words = words_of("command").chain(words_of("args"));
         let command_line = Arguments::new(words.skip(1));
         Ok(Self { bytes, pod, container, command_line, is_stand_in })
     }
@@ -119,6 +121,10 @@ impl Manifest {
         self.field(&format!("{}/{name}", self.container))
     }
 
+    fn container_items(&self, list: &str) -> &[Value] {
+        items(&self.pod, &format!("{}/{list}", self.container))
+    }
+
     /// The etcd image.
     #[must_use]
     pub fn image(&self) -> &str {
@@ -146,9 +152,10 @@ impl Manifest {
     /// The environment that goes with [`Self::arguments`].
     pub fn environment(&self) -> impl Iterator<Item = &Value> {
         let moved = KEEPERS_FLAGS.map(Arguments::variable);
-        let is_kept =
-            move |variable: &&Value| moved.iter().all(|name| text(variable, "/name") != Some(name));
-        items(self.of_container("env")).filter(is_kept)
+        let is_kept = move |variable: &&Value| {
+            moved.iter().all(|name| text(variable, "/name") != name.as_str())
+        };
+        self.container_items("env").iter().filter(is_kept)
     }
 
     /// The value that etcd gets for a flag, from its command line or its environment. One that only
@@ -156,10 +163,10 @@ impl Manifest {
     #[must_use]
     pub fn value(&self, flag: &str) -> Option<String> {
         let name = Arguments::variable(flag);
-        let variables = || items(self.of_container("env"));
+        let variables = || self.container_items("env").iter();
         let value = match self.command_line.get(flag) {
             Some(value) => value.to_owned(),
-            None if variables().any(|variable| text(variable, "/name") == Some(&name)) => {
+            None if variables().any(|variable| text(variable, "/name") == name) => {
                 format!("$({name})")
             }
             None => return None,
@@ -167,8 +174,8 @@ impl Manifest {
         // A variable can refer to those before it.
         let known = variables().rev().filter(|variable| variable.get("valueFrom").is_none());
         let expanded = known.fold(value, |value, variable| {
-            let reference = format!("$({})", text(variable, "/name").unwrap_or_default());
-            value.replace(&reference, text(variable, "/value").unwrap_or_default())
+            let reference = format!("$({})", text(variable, "/name"));
+            value.replace(&reference, text(variable, "/value"))
         });
         Some(expanded).filter(|value| !value.is_empty())
     }
@@ -177,16 +184,18 @@ impl Manifest {
     /// volume holds it.
     #[must_use]
     pub fn on_node(&self, path: &Path) -> Option<PathBuf> {
-        let below = |mount| Some((mount, path.strip_prefix(text(mount, "/mountPath")?).ok()?));
-        let mounts = items(self.of_container("volumeMounts")).filter_map(below);
+        let below =
+            |mount| Some((mount, path.strip_prefix(optional_text(mount, "/mountPath")?).ok()?));
+        let mounts = self.container_items("volumeMounts").iter().filter_map(below);
         let (mount, rest) = mounts.min_by_key(|(_, rest)| rest.components().count())?;
-        if text(mount, "/subPathExpr").is_some() {
+        if optional_text(mount, "/subPathExpr").is_some() {
             return None;
         }
-        let volume = items(self.field("/spec/volumes"))
+        let volume = items(&self.pod, "/spec/volumes")
+            .iter()
             .find(|volume| volume.get("name") == mount.get("name"))?;
-        let root = Path::new(text(volume, "/hostPath/path")?);
-        Some(root.join(text(mount, "/subPath").unwrap_or_default()).join(rest).iter().collect())
+        let root = Path::new(optional_text(volume, "/hostPath/path")?);
+        Some(root.join(text(mount, "/subPath")).join(rest).iter().collect())
     }
 
     /// Where etcd's data is on the node. A restore by hand often changes only the volume's path.
@@ -194,14 +203,6 @@ impl Manifest {
     pub fn data_dir(&self) -> Option<PathBuf> {
         self.on_node(self.value("data-dir")?.as_ref())
     }
-}
-
-fn items(list: Option<&Value>) -> impl DoubleEndedIterator<Item = &Value> {
-    list.and_then(Value::as_array).into_iter().flatten()
-}
-
-fn text<'a>(value: &'a Value, pointer: &str) -> Option<&'a str> {
-    value.pointer(pointer)?.as_str()
 }
 
 /// Undoes what [`super::install_stand_in`] does to a pod. Other edits stay.

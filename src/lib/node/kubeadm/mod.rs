@@ -13,7 +13,6 @@ mod stand_in;
 mod supported;
 #[cfg(test)]
 mod testing;
-mod yaml;
 
 pub use arguments::{Arguments, Listeners};
 pub use error::ManifestError;
@@ -22,7 +21,6 @@ pub use manifest::Manifest;
 pub use socket::{MemberSocket, SocketError};
 pub use stand_in::{StandIn, install_stand_in, restore_original};
 pub use supported::{Certificates, Member, Unsupported};
-pub use yaml::decode as decode_yaml;
 
 /// The name of kubeadm's manifest in the static pod directory.
 pub const MANIFEST: &str = "etcd.yaml";

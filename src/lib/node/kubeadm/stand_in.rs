@@ -6,12 +6,12 @@
 use std::path::Path;
 use std::{fs, io};
 
+use etcd_operator_etcd::yaml;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use serde_json::{Map, Value, json};
 
 use super::error::ManifestError;
 use super::manifest::{INSTALLED_AT, Manifest, REPLACED, REPLACED_FIELDS, SUBCOMMAND, VOLUME};
-use super::yaml::encode;
 use crate::contract::Paths;
 use crate::{clock, files};
 
@@ -107,6 +107,10 @@ fn exchange(file: &Path, expected: &[u8], bytes: &[u8]) -> Result<(), ManifestEr
     result
 }
 
+fn encode(pod: &Value) -> io::Result<Vec<u8>> {
+    yaml::encode(pod).map(String::into_bytes).map_err(io::Error::other)
+}
+
 #[cfg(test)]
 mod tests {
     use std::mem::MaybeUninit;
@@ -154,7 +158,7 @@ mod tests {
         let stand_in = node.read();
         assert!(stand_in.is_stand_in() && !original.is_stand_in());
         assert_eq!(stand_in.pod, original.pod);
-        let written: Value = serde_yaml_ng::from_slice(&stand_in.bytes).unwrap();
+        let written: Value = yaml::decode(&stand_in.bytes).unwrap();
         let container = written.pointer(&original.container).unwrap();
         assert_eq!(container["command"][0], "/op/bin/keeper");
         assert_eq!(container["readinessProbe"]["httpGet"]["port"], 2383);

@@ -3,8 +3,9 @@
 //! `undelete` leaves out an object that returns by itself, unless the user names it. It prints the
 //! note on how an object will differ, and reports one that must not be created as *lost*.
 
+use etcd_operator_types::json::{items, text};
+
 use super::{CLAIM, JOB, Object};
-use crate::json::{items, text};
 use crate::meta::AUTOMANAGED;
 
 impl Object {

@@ -1,10 +1,10 @@
 //! Claims, volumes and volume snapshots. Their data is outside of etcd, so an object that comes back
 //! carelessly has the old name and other data.
 
+use etcd_operator_types::json::{items, text};
 use serde_json::Value;
 
 use super::{CLAIM, Object, STATEFUL_SET, VOLUME, is_terminating};
-use crate::json::{items, text};
 use crate::resource::encode;
 
 const SNAPSHOT_GROUPS: [&str; 2] = ["snapshot.storage.k8s.io", "groupsnapshot.storage.k8s.io"];

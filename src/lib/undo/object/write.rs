@@ -4,10 +4,10 @@
 //! `undelete` sends [`Object::to_create`], and `revert` sends [`Object::to_replace`]. Both show the
 //! user where the [`Object::essence`] of the live object differs from the past.
 
+use etcd_operator_types::json::{remove, set};
 use serde_json::{Map, Value, json};
 
 use super::{CLAIM, JOB, Object, VOLUME};
-use crate::json::{remove, set};
 use crate::meta::is_bookkeeping;
 
 /// The fields of a spec that belong to the live object. A volume whose claim has an earlier UID would
@@ -43,7 +43,7 @@ impl Object {
                 // Create a finished Job suspended, so that it does not run again. It is resumed
                 // once its status is restored.
                 if self.has_finished() {
-                    set(&mut new, "/spec", "suspend", true);
+                    set(&mut new, "/spec/suspend", true);
                 }
             }
             // With these annotations, Kubernetes would take the claim for bound, and then mark it
@@ -74,7 +74,7 @@ impl Object {
         let mut annotations = metadata_map(&all, "annotations");
         annotations.retain(|name, _| !is_bookkeeping(name));
         let metadata = json!({"labels": labels, "annotations": annotations});
-        set(&mut all, "", "metadata", metadata);
+        set(&mut all, "/metadata", metadata);
         self.assigned().for_each(|(parent, field)| remove(&mut all, parent, &[field]));
         all
     }
@@ -92,13 +92,14 @@ impl Object {
     #[must_use]
     pub fn to_replace(&self, live: &Value) -> Value {
         let mut new = self.value.clone();
-        set(&mut new, "", "metadata", live.get("metadata").cloned());
+        set(&mut new, "/metadata", live.get("metadata").cloned());
         remove(&mut new, "/metadata", &["managedFields"]);
-        set(&mut new, "/metadata", "labels", self.value.pointer("/metadata/labels").cloned());
-        set(&mut new, "/metadata", "annotations", reverted_annotations(&self.value, live));
+        set(&mut new, "/metadata/labels", self.value.pointer("/metadata/labels").cloned());
+        set(&mut new, "/metadata/annotations", reverted_annotations(&self.value, live));
         for (parent, field) in self.assigned() {
-            match live.pointer(&format!("{parent}/{field}")) {
-                Some(value) => set(&mut new, parent, field, value.clone()),
+            let pointer = format!("{parent}/{field}");
+            match live.pointer(&pointer) {
+                Some(value) => set(&mut new, &pointer, value.clone()),
                 None => remove(&mut new, parent, &[field]),
             }
         }

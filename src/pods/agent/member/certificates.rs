@@ -6,8 +6,8 @@ use std::sync::LazyLock;
 
 use etcd_operator_api::member::{Certificates, TrustStatus};
 use etcd_operator_client::clock;
-use etcd_operator_tls as tls;
-use x509_parser::pem::Pem;
+use etcd_operator_tls::{self as tls, pem_file};
+use x509_parser::parse_x509_certificate;
 
 use super::{key_switch, keys, trust};
 use crate::host::file_cache::FileCache;
@@ -222,11 +222,9 @@ fn parse(kind: &str, pem: &str) -> Result<Certificate, Problem> {
             format!("spec.certificates.{kind} is not a valid certificate: {error}"),
         )
     };
-    let first = Pem::iter_from_buffer(pem.as_bytes())
-        .next()
-        .ok_or_else(|| invalid(&"no PEM block"))?
-        .map_err(|error| invalid(&error))?;
-    let certificate = first.parse_x509().map_err(|error| invalid(&error))?;
+    let der = pem_file::first(pem.as_bytes(), "CERTIFICATE")
+        .ok_or_else(|| invalid(&"no intact PEM block"))?;
+    let (_, certificate) = parse_x509_certificate(&der).map_err(|error| invalid(&error))?;
     let names = certificate
         .subject_alternative_name()
         .ok()

@@ -79,7 +79,7 @@ mod tests {
         let reported = |image| status(&args, "kube-etcd", image).unwrap();
 
         apply(&args, "kube-etcd", Some("registry.example/etcd:v3.6.17")).unwrap();
-        let pod: Pod = serde_yaml_ng::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
+        let pod: Pod = serde_json::from_str(&std::fs::read_to_string(&file).unwrap()).unwrap();
         let (labels, spec) = (pod.metadata.labels.unwrap(), pod.spec.unwrap());
         assert!(
             !labels.contains_key(crate::host::static_pods::CLUSTER_LABEL),

@@ -6,6 +6,7 @@ use std::process::{Child, Command};
 
 use etcd_operator_backup::Store;
 use etcd_operator_backup::keys::{self, Bundle, Node, Sealed, Version};
+use etcd_operator_etcd::yaml;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
@@ -51,7 +52,7 @@ impl Machine {
             "kind": "EncryptionConfiguration",
             "resources": rules,
         });
-        self.write("/srv/extra/encryption.yaml", serde_yaml_ng::to_string(&config).unwrap());
+        self.write("/srv/extra/encryption.yaml", yaml::encode(&config).unwrap());
     }
 
     pub fn issue_certificates(&self, directory: &str) {
@@ -102,9 +103,9 @@ impl Machine {
     }
 
     fn append(&self, pointer: &str, item: Value) {
-        let mut pod: Value = serde_yaml_ng::from_str(&self.read(API_SERVER)).unwrap();
+        let mut pod: Value = yaml::decode(self.read(API_SERVER).as_bytes()).unwrap();
         pod.pointer_mut(pointer).unwrap().as_array_mut().unwrap().push(item);
-        self.write(API_SERVER, serde_yaml_ng::to_string(&pod).unwrap());
+        self.write(API_SERVER, yaml::encode(&pod).unwrap());
     }
 
     pub fn node(&self) -> Node<'_> {

@@ -119,7 +119,7 @@ impl Disks {
             return;
         };
         let parse = |text: &[u8]| {
-            let pod: Pod = serde_yaml_ng::from_slice(text).ok()?;
+            let pod: Pod = serde_json::from_slice(text).ok()?;
             let image = pod.spec?.containers.into_iter().next()?.image?;
             Some(ImageCheck { version: tag(&image).ok_or_else(|| "no tag".into()), image })
         };
@@ -447,7 +447,7 @@ struct StaticPod {
 
 impl StaticPod {
     fn of(manifest: &[u8]) -> Option<Self> {
-        let pod: Pod = serde_yaml_ng::from_slice(manifest).ok()?;
+        let pod: Pod = serde_json::from_slice(manifest).ok()?;
         let container = pod.spec?.containers.into_iter().next()?;
         let inputs =
             container.env.unwrap_or_default().into_iter().find(|one| one.name == KEEPER_POD);

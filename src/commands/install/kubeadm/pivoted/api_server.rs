@@ -2,11 +2,11 @@
 
 use std::path::Path;
 
-use etcd_operator_node::kubeadm::{Manifest, Member, decode_yaml};
+use etcd_operator_etcd::yaml;
+use etcd_operator_node::kubeadm::{Manifest, Member};
+use etcd_operator_types::json::{items, items_mut, optional_text, text};
 use etcd_operator_types::url;
 use serde_json::Value;
-
-use crate::objects::{items, items_mut, text};
 
 /// The name of the API server's certificate and key for etcd, in kubeadm's `certificatesDir`.
 pub(super) const CLIENT_PAIR: &str = "apiserver-etcd-client";
@@ -18,7 +18,7 @@ pub(super) fn without_relay(
     member: &Member,
     own_dirs: &[&Path],
 ) -> Result<Option<Vec<u8>>, String> {
-    let original = decode_yaml(content).map_err(|error| error.to_string())?;
+    let original = yaml::decode(content).map_err(|error| error.to_string())?;
     let server = url::https(member.loopback.ip(), member.loopback.port());
     let client = |extension| member.pki_dir.with_file_name(CLIENT_PAIR).with_extension(extension);
     let files = [
@@ -29,7 +29,7 @@ pub(super) fn without_relay(
     let relay = parse(&original)?.arguments().get("etcd-servers").unwrap_or(&server).to_owned();
     let mut pod = original.clone();
     for container in items_mut(&mut pod, "/spec/containers") {
-        if text(container, "/name") != Some("kube-apiserver") {
+        if text(container, "/name") != "kube-apiserver" {
             continue;
         }
         for list in ["/command", "/args"] {
@@ -54,9 +54,7 @@ pub(super) fn without_relay(
     if pod == original {
         return Ok(None);
     }
-    serde_saphyr::to_string(&pod)
-        .map(|yaml| Some(yaml.into_bytes()))
-        .map_err(|error| error.to_string())
+    yaml::encode(&pod).map(|yaml| Some(yaml.into_bytes())).map_err(|error| error.to_string())
 }
 
 fn parse(pod: &Value) -> Result<Manifest, String> {
@@ -80,7 +78,7 @@ fn edit_flag(words: &mut [Value], flag: &str, edit: impl Fn(&str) -> String) {
 
 /// The kubelet would create their directories again.
 fn remove_volumes(pod: &mut Value, own_dirs: &[&Path]) {
-    let is_own = |volume: &&Value| is_within(text(volume, "/hostPath/path"), own_dirs);
+    let is_own = |volume: &&Value| is_within(optional_text(volume, "/hostPath/path"), own_dirs);
     let own = items(pod, "/spec/volumes").iter().filter(is_own);
     let names = Vec::from_iter(own.filter_map(|volume| volume.get("name").cloned()));
     let remove_from = |list: Option<&mut Value>| {
@@ -124,7 +122,7 @@ mod tests {
     fn edit(pod: &Value) -> Result<Option<Value>, String> {
         let member = Manifest::parse(ETCD.into()).unwrap().member().unwrap();
         let edited = without_relay(pod.to_string().as_bytes(), &member, &[Path::new("/own")])?;
-        Ok(edited.map(|yaml| decode_yaml(&yaml).unwrap()))
+        Ok(edited.map(|yaml| yaml::decode(&yaml).unwrap()))
     }
 
     const BEFORE: [&str; 8] = [

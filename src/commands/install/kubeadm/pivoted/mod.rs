@@ -27,6 +27,7 @@ use etcd_operator_etcd::client::{EtcdClient, Tls};
 use etcd_operator_node::ca_keys;
 use etcd_operator_node::contract::{Paths, StaticPod};
 use etcd_operator_node::disk::LOG_RESERVE;
+use etcd_operator_types::json::set;
 use etcd_operator_types::names::CLUSTER_LABEL;
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
@@ -372,7 +373,7 @@ impl Run<'_> {
     ) -> Result<Option<EtcdCluster>> {
         let mut patch = json!({"spec": {"paused": true, "selfHosted": {"release": release}}});
         if !params.dry_run {
-            objects::set(&mut patch, "/metadata/resourceVersion", cluster.resource_version());
+            set(&mut patch, "/metadata/resourceVersion", cluster.resource_version());
         }
         let name = cluster.name_any();
         match retry::patch(&self.api, &name, params, &Patch::Merge(&patch)).await {

@@ -7,6 +7,7 @@ use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::{EtcdClusterStatus, NEW_CA, Release};
 use etcd_operator_api::condition::{ConditionType, is_true};
 use etcd_operator_api::growth::MEMBER_LABEL;
+use etcd_operator_types::json::optional_text;
 use etcd_operator_types::url;
 use k8s_openapi::api::core::v1::Pod;
 use kube::{Api, Client, ResourceExt as _};
@@ -46,7 +47,7 @@ impl Observed {
         let nodes =
             installed.nodes.iter().map(|node| (node.name_any(), address_of(&node.name_any())));
         let is_other =
-            |other: &&Value| objects::text(other, "/metadata/uid") != cluster.uid().as_deref();
+            |other: &&Value| optional_text(other, "/metadata/uid") != cluster.uid().as_deref();
         Ok(Self {
             config: config::read(client).await?.unwrap_or_default(),
             nodes: nodes.collect(),

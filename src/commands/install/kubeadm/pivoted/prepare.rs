@@ -6,13 +6,15 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use etcd_operator_client::clock;
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::ca_keys::CaKeys;
 use etcd_operator_node::contract::{Order, StaticPod};
 use etcd_operator_node::control_plane::{children, find_file, manifests};
-use etcd_operator_node::kubeadm::documents::{INIT, set, text};
-use etcd_operator_node::kubeadm::{MANIFEST, Manifest, decode_yaml};
+use etcd_operator_node::kubeadm::documents::INIT;
+use etcd_operator_node::kubeadm::{MANIFEST, Manifest};
 use etcd_operator_node::{boot, files};
 use etcd_operator_pki::Parsed;
+use etcd_operator_types::json::{set, text};
 use etcd_operator_types::{EtcdVersion, MinorVersion};
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -155,7 +157,7 @@ async fn run_phases(node: &Node, init: &Value, config: &Value, work: &Path) -> R
 
     let read = |file: PathBuf| fs::read(&file).map_err(files::at(&file)).map_err(describe);
     let written = find_file(work, MANIFEST).ok_or("kubeadm's dry run has written no etcd.yaml")?;
-    let mut pod = decode_yaml(&read(written)?).map_err(describe)?;
+    let mut pod = yaml::decode(&read(written)?).map_err(describe)?;
     if let Some(Value::Object(annotations)) = pod.pointer_mut("/metadata/annotations") {
         annotations.insert(RELEASED_AT.into(), json!(clock::now().to_string()));
     }
@@ -163,7 +165,7 @@ async fn run_phases(node: &Node, init: &Value, config: &Value, work: &Path) -> R
         names.iter().map(|name| Ok((pki_dir.with_file_name(name), read(work.join(name))?)));
     Ok(Prepared {
         certificates: certificates.collect::<Result<_>>()?,
-        manifest: serde_saphyr::to_string(&pod).map_err(describe)?.into_bytes(),
+        manifest: yaml::encode(&pod).map_err(describe)?.into_bytes(),
     })
 }
 

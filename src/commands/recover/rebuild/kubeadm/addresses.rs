@@ -3,11 +3,12 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
+use etcd_operator_types::json::text;
 use etcd_operator_types::url;
 
 use super::config::{ADDRESS, Config};
 use super::node::Endpoint;
-use crate::rebuild::objects::{Objects, text};
+use crate::rebuild::objects::Objects;
 use crate::rebuild::stored::{self, Stored};
 
 /// The ConfigMaps in which the rebuild itself replaces the endpoint.

@@ -4,10 +4,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_etcd::yaml::decode_all;
+use etcd_operator_etcd::yaml::{decode_all, read_config};
 use etcd_operator_node::host::has_address;
-pub(super) use etcd_operator_node::kubeadm::documents::{ADDRESS, NODE_NAME, items, set};
+pub(super) use etcd_operator_node::kubeadm::documents::{ADDRESS, NODE_NAME};
 use etcd_operator_node::kubeadm::documents::{CLUSTER, INIT, of_kind};
+use etcd_operator_types::json::{items, set, text};
 use etcd_operator_types::url;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use super::program::Kubeadm;
 use crate::rebuild::args::RebuildArgs;
 use crate::rebuild::error::{RebuildError, Result, failed, refuse};
 use crate::rebuild::machine::DEFAULT_DATA_DIR;
-use crate::rebuild::objects::{Objects, text};
+use crate::rebuild::objects::Objects;
 
 pub(super) const CRI_SOCKET: &str = "/nodeRegistration/criSocket";
 pub(super) const CERTIFICATE_KEY: &str = "/certificateKey";
@@ -148,8 +149,7 @@ fn named_values(flags: &mut Value) -> Vec<(String, &mut Value)> {
 fn given_documents(args: &RebuildArgs) -> Result<Vec<Value>> {
     let Some(file) = &args.config else { return Ok(Vec::new()) };
     let invalid = |why: String| RebuildError::Usage(format!("--config {}: {why}", file.display()));
-    let yaml = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
-    let given = decode_all(&yaml).map_err(|error| invalid(error.to_string()))?;
+    let given = read_config(file).map_err(|error| invalid(error.to_string()))?;
     if of_kind(&given, INIT).or_else(|| of_kind(&given, CLUSTER)).is_none() {
         return Err(invalid(format!("it has no {INIT}; see `kubeadm config print init-defaults`")));
     }

@@ -15,14 +15,14 @@ use etcd_operator_backup::keys::{Bundle, Component, Flag};
 use etcd_operator_etcd::yaml;
 use etcd_operator_node::control_plane::find_file;
 use etcd_operator_node::kubeadm::Arguments;
+use etcd_operator_types::json::{items, set, text};
 use serde_json::{Value, json};
 
-use super::config::{Config, items, set};
+use super::config::Config;
 use super::confinement;
 use super::differences::{loses_probes, lost_edits};
 use super::program::Kubeadm;
 use crate::rebuild::error::{Result, at, failed, refuse};
-use crate::rebuild::objects::text;
 use crate::rebuild::stored::{self, Stored};
 
 /// Parts of the names of etcd's flags that describe one member or one start, and not a setting.
@@ -271,7 +271,7 @@ impl<'a> Section<'a> {
         let mut all = items(self.cluster, &pointer).to_vec();
         all.retain(|entry| text(entry, "/name") != name);
         all.extend(entries);
-        set(self.cluster, &pointer, all.into());
+        set(self.cluster, &pointer, all);
     }
 
     /// In this version the flags are a map, and there are no variables.

@@ -10,10 +10,11 @@ use std::net::IpAddr;
 use etcd_operator_api::cluster::CONTROL_PLANE_LABEL;
 use etcd_operator_backup::datastore::current_values;
 use etcd_operator_node::contract::StaticPod;
+use etcd_operator_types::json::text;
 use etcd_operator_types::names::LEASE;
 
 use crate::rebuild::error::Result;
-use crate::rebuild::objects::{Datastore, Objects, text};
+use crate::rebuild::objects::{Datastore, Objects};
 use crate::rebuild::source::Unpacked;
 use crate::rebuild::stored::{self, Stored};
 

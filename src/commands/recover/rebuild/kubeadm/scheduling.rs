@@ -3,9 +3,10 @@
 //! kubeadm taints the node and excludes it from load balancers. Small clusters have undone both, and
 //! their pods may select labels that only the old Nodes had.
 
+use etcd_operator_types::json::set;
 use serde_json::json;
 
-use super::config::{Config, set};
+use super::config::Config;
 use crate::rebuild::stored::{self, Stored};
 
 const TAINTS: &str = "/nodeRegistration/taints";

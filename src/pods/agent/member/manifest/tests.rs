@@ -42,7 +42,7 @@ fn the_datastore_outranks_other_clusters() {
         seat.order.client_url = format!("https://192.0.2.11:{port}");
         write_manifest(&args, "any", &seat, None, Replace::No).unwrap();
         let pod: RenderedPod =
-            serde_yaml_ng::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
+            serde_json::from_str(&on_disk(&args, "any").unwrap().unwrap().text).unwrap();
         pod.spec.unwrap().priority.unwrap()
     };
     assert!(priority(2379) > priority(22_379));
@@ -50,7 +50,7 @@ fn the_datastore_outranks_other_clusters() {
 
 #[test]
 fn a_value_that_looks_like_yaml_stays_a_value() {
-    let pod: RenderedPod = serde_yaml_ng::from_str(&rendered()).unwrap();
+    let pod: RenderedPod = serde_json::from_str(&rendered()).unwrap();
     assert_eq!(pod.metadata.annotations.unwrap()["example.com/note"], "a: \"b\" # {not} [yaml]");
     assert_eq!(pod.spec.unwrap().containers.len(), 1);
 }

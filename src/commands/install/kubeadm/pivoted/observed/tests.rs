@@ -1,4 +1,4 @@
-use etcd_operator_node::kubeadm::documents::set;
+use etcd_operator_types::json::set;
 use serde_json::json;
 
 use super::*;
