@@ -5,7 +5,7 @@
 //! connects to the parsed form, so that the check and the connection cannot disagree about its host.
 
 use std::fmt;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::str::FromStr;
 
 use ipnet::IpNet;
