@@ -32,8 +32,6 @@ use super::plan::{Outcome, Plan, Report};
 use super::source::Unpacked;
 use super::stored;
 
-const KEEPER_VERSION: &str = "/status/keeper/version";
-
 /// The data that a rebuild has written for boot etcd.
 pub struct PreparedBoot {
     /// The name of its member.
@@ -87,6 +85,7 @@ pub(super) fn plan(
     let mut edited_backups = objects.custom("etcdbackups")?;
     edited_backups.retain(|_, backup| is_backing_off(backup));
     edited_backups.extend(buckets.suspended.iter().map(|backup| backup.edit.clone()));
+    let edited_members = without_old_keeper_versions(&objects)?;
     let pki_dir = kubeadm.first().map(|cluster| boot::pki_dir(text(cluster, "/certificatesDir")));
     let choice = Choice::make(&objects, keys, datastore, pki_dir.as_deref(), machine)?;
     let mut next_steps = match kubeadm.first() {
@@ -119,17 +118,23 @@ pub(super) fn plan(
         end_backoff(&mut backup);
         member.edits.puts.insert(key, backup.to_string().into());
     }
-    for (key, mut etcd_member) in objects.custom("etcdmembers")? {
-        // That keeper was lost with its machine, so it must not make `install` refuse the upgrade.
-        if release::too_old(text(&etcd_member, KEEPER_VERSION)).is_some() {
-            set(&mut etcd_member, KEEPER_VERSION, json!(""));
-            member.edits.puts.insert(key, etcd_member.to_string().into());
-        }
-    }
+    member.edits.puts.extend(edited_members);
     next_steps.push(choice.note.clone());
     let mut report = Report { next_steps, ..Report::new(Outcome::Prepared, data) };
     report.warnings.extend(warnings);
     Ok(Plan { member, old_api, actions: vec![choice.note], report })
+}
+
+/// The EtcdMembers whose keeper would make `install` refuse the upgrade, without that keeper's
+/// version. Those keepers were lost with their machines.
+fn without_old_keeper_versions(objects: &Objects<'_>) -> Result<Vec<(String, Vec<u8>)>> {
+    const VERSION: &str = "/status/keeper/version";
+    let edit = |(key, mut member): (String, Value)| {
+        release::too_old(text(&member, VERSION))?;
+        set(&mut member, VERSION, "");
+        Some((key, member.to_string().into()))
+    };
+    Ok(objects.custom("etcdmembers")?.into_iter().filter_map(edit).collect())
 }
 
 fn is_size_automatic(datastore: &Datastore) -> bool {
