@@ -11,7 +11,6 @@ use etcd_operator_relay::protocol::write::{AttemptId, Receipt};
 use etcd_operator_relay::wire::frame;
 use etcd_operator_relay::wire::messages::{KeyValue, Range, RangeResponse};
 use etcd_operator_relay::wire::txn::{SlotKeys, stored};
-use serde_json::Value;
 
 use super::node::agent;
 use super::{read, repository};
