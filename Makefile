@@ -3,7 +3,7 @@
 #   SIZE=3        members after the pivot          KEEP=1          make demo leaves the bed up
 #   BED_RELAY=off the API servers list the members instead of their relays
 #   BED_FAMILY=ipv4|ipv6|ipv4-ipv6|ipv6-ipv4       the IP families of the bed, the primary one first
-#   KUBERNETES_VERSION=1.30|1.33|1.34|1.37         FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
+#   KUBERNETES_VERSION=1.30|1.33|1.34|1.38         FILTER=REGEX    part of soak, model, crash-points, mutants or fuzz
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 # With it, cd prints into the output of the scripts.

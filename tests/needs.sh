@@ -29,7 +29,7 @@ provide() {
         'an old etcd') install_tool etcd-too-old ;;
         "Debian's etcd") install_tool etcd-debian ;;
         Kubernetes | kubeadm | kubectl) KUBE_BIN=$(install_tool kubernetes) ;;
-        'Kubernetes 1.3'[0347]) install_tool kubernetes "${1#* }" ;;
+        'Kubernetes 1.3'[0348]) install_tool kubernetes "${1#* }" ;;
         'an object store') S3_BIN=$(install_tool s3) ;;
         'the last release') install_tool release ;;
         "bootkube's step") install_tool bootkube-step ;;

@@ -2,7 +2,7 @@
 # Installs a program that the tests or the packaging need into the cache, once, and prints the directory that holds it.
 # With micromamba on the PATH it comes prebuilt from conda-forge where that has it; otherwise it is built from source.
 #
-# usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.37; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.37 without
+# usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.38; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.38 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|lychee|mdbook|nextest|deny|mutants|prometheus|zig
 #        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
 #        tools.sh kind|kind-host|kind-node   kind, and the root file systems of tests/kind/host.sh
@@ -88,26 +88,26 @@ etcd_of_kubeadm() {
     directory=$(tests/tools.sh kubernetes)
     case $("$directory/kubeadm" version -o short) in
         v1.3[0-3].*) tests/tools.sh etcd-3.5 ;;
-        v1.37.*) tests/tools.sh etcd-3.7 ;;
+        v1.38.*) tests/tools.sh etcd-3.7 ;;
         *) tests/tools.sh etcd ;;
     esac
 }
 
 kubernetes() {
     local version=${1#v}
-    if [ -z "$version" ]; then version=$(has_conda && echo 1.34 || echo 1.37); fi
+    if [ -z "$version" ]; then version=$(has_conda && echo 1.34 || echo 1.38); fi
     case $version in
-        1.37 | 1.37.2) exec tests/bed/go/build.sh kubernetes ;;
+        1.38 | 1.38.0) exec tests/bed/go/build.sh kubernetes ;;
         1.34 | 1.34.3) version=1.34.3 ;;
         1.33 | 1.33.4) version=1.33.4 ;;
         1.30 | 1.30.3) version=1.30.3 ;;
-        *) echo "KUBERNETES_VERSION=$version: the bed has 1.30, 1.33, 1.34 and 1.37" >&2; exit 1 ;;
+        *) echo "KUBERNETES_VERSION=$version: the bed has 1.30, 1.33, 1.34 and 1.38" >&2; exit 1 ;;
     esac
-    has_conda || { echo "KUBERNETES_VERSION=$version comes from conda-forge: put micromamba on the PATH, or use 1.37" >&2; exit 1; }
+    has_conda || { echo "KUBERNETES_VERSION=$version comes from conda-forge: put micromamba on the PATH, or use 1.38" >&2; exit 1; }
     once "kubernetes-$version" from_conda "kubernetes-server=$version" "kubernetes-client=$version"
 }
 
-# usage: prebuilt_or NAME CONDA_PACKAGE COMMAND...
+# usage: prebuilt_or NAME CONDA_PACKAGE COMMAND...   The version is the newest that conda-forge offers, so that both ways give the same.
 prebuilt_or() { if has_conda; then once "$1" from_conda "$2"; else once "$1" "${@:3}"; fi; }
 
 case ${1:-} in
@@ -120,7 +120,7 @@ case ${1:-} in
         digest=$(cat tests/conformance/{go.sum,bootkube/*.go} | sha256sum | cut -c 1-16)
         once "bootkube-step-$digest" from_go ./bootkube tests/conformance
         ;;
-    bbolt) once bbolt-1.4.3 from_go go.etcd.io/bbolt/cmd/bbolt@v1.4.3 ;;
+    bbolt) once bbolt-1.5.1 from_go go.etcd.io/bbolt/cmd/bbolt@v1.5.1 ;;
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
     lychee) prebuilt_or lychee-0.23.0 lychee=0.23.0 from_cargo lychee@0.23.0 ;;
     mdbook) prebuilt_or mdbook-0.5.2 mdbook=0.5.2 from_cargo mdbook@0.5.2 ;;
@@ -129,7 +129,7 @@ case ${1:-} in
     mutants) once mutants-27.1.0 from_cargo cargo-mutants@27.1.0 ;;
     etcd-debian) once etcd-debian from_debian etcd-server ;;
     prometheus) once prometheus from_debian prometheus ;;
-    kind) once kind-0.33.0 from_go sigs.k8s.io/kind@v0.33.0 ;;
+    kind) once kind-0.34.0 from_go sigs.k8s.io/kind@v0.34.0 ;;
     kind-host) once kind-host-13 debian_root docker.io docker-cli make mount ;;
     kind-node) once kind-node-13 debian_root systemd containerd containernetworking-plugins catatonit iptables iproute2 mount procps curl ;;
     real-host)
@@ -137,7 +137,7 @@ case ${1:-} in
         ;;
     # Older kernels lack the mode that runs without ptrace, and are too slow.
     user-mode-linux) once user-mode-linux bootstrap_debian sid extract user-mode-linux ;;
-    zig) once zig-0.14.1 from_conda zig=0.14.1 ;;
+    zig) once zig-0.15.2 from_conda zig=0.15.2 ;;
     release) once "release-$last_release" from_git "$last_release" ;;
     *) sed -n 's/^# \(usage: tools\|       tools\)/\1/p' tests/tools.sh >&2; exit 2 ;;
 esac

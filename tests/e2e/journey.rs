@@ -3,7 +3,7 @@
 
 use etcd_operator_bed::layout::Node;
 
-use crate::kubeadm_pivot::page::{Admin, DEFAULT_ETCD, LIMIT};
+use crate::kubeadm_pivot::page::{Admin, LIMIT};
 use crate::support::backups::{restore_to_marker, until_nodes_record_changes};
 use crate::support::objects::{kubectl, wait_ready};
 use crate::support::space;
@@ -11,7 +11,16 @@ use crate::support::space;
 #[test]
 #[ignore = "needs a test bed"]
 fn the_readmes_cluster_scales_heals_and_keeps_its_history() {
-    let admin = Admin::with_blank_nodes("", 3, DEFAULT_ETCD);
+    scale_heal_and_keep_history(Admin::with_blank_nodes("", 3));
+}
+
+#[test]
+#[ignore = "needs a test bed, etcd 3.7 and Kubernetes 1.38; core soak"]
+fn the_newest_kubernetes_does_the_same_on_etcd_3_7() {
+    scale_heal_and_keep_history(Admin::with_blank_nodes("1.38", 3));
+}
+
+fn scale_heal_and_keep_history(admin: Admin) {
     let (fixture, nodes) = (&admin.fixture, admin.fixture.bed.options().all());
     grow_to_three_members(&admin, &nodes[0]);
     delete_precious_object(&admin);

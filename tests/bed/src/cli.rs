@@ -157,7 +157,7 @@ struct Up {
     /// What the temporary API server lists in --etcd-servers
     #[arg(long, value_enum, default_value = "all")]
     api_server_etcd: EtcdList,
-    /// 1.30, 1.33, 1.34 or 1.37 [default: 1.34 if micromamba is on the PATH, else 1.37]
+    /// 1.30, 1.33, 1.34 or 1.38 [default: 1.34 if micromamba is on the PATH, else 1.38]
     #[arg(long, env = "KUBERNETES_VERSION")]
     kubernetes_version: Option<String>,
     /// Create the cluster with kubeadm init and join, and load the operator's image

@@ -291,7 +291,7 @@ impl Options {
     /// The version of etcd that matches the API servers' etcd client.
     #[must_use]
     pub fn etcd_version(&self) -> &'static str {
-        if self.has_etcd_3_5() { "3.5.36" } else { "3.6.18" }
+        if self.has_etcd_3_5() { "3.5.37" } else { "3.6.18" }
     }
     /// Whether the etcd version is 3.5, which Kubernetes 1.33 and older need.
     #[must_use]

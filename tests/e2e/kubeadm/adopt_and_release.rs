@@ -14,7 +14,16 @@ use crate::support::workload::{ADAPTIVE, RATE, assert_unnoticed};
 #[test]
 #[ignore = "needs a test bed; core soak"]
 fn three_nodes_are_adopted_outlive_their_leader_and_are_released() {
-    let fixture = Fixture::kubeadm(3);
+    adopt_kill_the_leader_and_release(&Fixture::kubeadm(3));
+}
+
+#[test]
+#[ignore = "needs a test bed, etcd 3.7 and Kubernetes 1.38; core soak"]
+fn three_nodes_of_the_newest_kubernetes_are_adopted_and_released() {
+    adopt_kill_the_leader_and_release(&Fixture::kubeadm_of("1.38", 3));
+}
+
+fn adopt_kill_the_leader_and_release(fixture: &Fixture) {
     let (manifests, before) = (fixture.manifests(), fixture.untouched());
 
     let adoption = fixture.under_workload(None, RATE, || drop(fixture.adopt(&[])));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use etcd_operator_bed::faults::{self, Process};
+use etcd_operator_bed::faults::{self, Process, Signal};
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 
@@ -80,4 +80,33 @@ fn three_nodes_go_from_1_33_to_1_34() {
 #[ignore = "needs a test bed, etcd 3.5, Kubernetes 1.33 and Kubernetes 1.34; core soak"]
 fn one_node_goes_from_1_33_to_1_34() {
     upgrade(1);
+}
+
+/// kubeadm copies etcd's data before an upgrade. If it then finds the cluster unhealthy, it deletes
+/// `member` and puts that copy back, here beneath the keeper's etcd.
+#[test]
+#[ignore = "needs a test bed; soak"]
+fn a_member_whose_data_a_failed_upgrade_rolls_back_does_not_return_under_its_id() {
+    let fixture = Fixture::adopted(3);
+    let victim = &fixture.bed.options().all()[0];
+    let shell = |script: &str| node::exec(victim, &["sh", "-ec", script]).unwrap();
+    let id = || fixture.endpoint_status(&victim.url(2379))["header"]["member_id"].clone();
+    let old_id = id();
+
+    // The pause makes the copy consistent, so that only its age tells it from the original.
+    faults::signal(victim, Process::Etcd, Signal::Pause).unwrap();
+    shell("cp -r /var/lib/etcd/member /var/lib/copy");
+    faults::signal(victim, Process::Etcd, Signal::Resume).unwrap();
+    create_marker(&fixture, "after-the-copy");
+    // The keeper must find a whole copy, as it does if kubeadm is done before etcd has stopped.
+    faults::signal(victim, Process::Keeper, Signal::Pause).unwrap();
+    shell("rm -r /var/lib/etcd/member; cp -r /var/lib/copy /var/lib/etcd/member");
+    faults::signal(victim, Process::Keeper, Signal::Resume).unwrap();
+
+    fixture.until("the member has a new ID", LIMIT, || {
+        let id = id();
+        !id.is_null() && id != old_id
+    });
+    fixture.until_adopted(3, LIMIT);
+    fixture.assert_has_marker("after-the-copy");
 }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use etcd_operator_bed::layout::Node;
 
 use super::credentials::{Credentials, Port};
-use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::page::{Admin, LIMIT};
 use super::rotation::rotate_ca;
 use crate::recovery::quorum_loss::restart_api_server;
 use crate::support::Fixture;
@@ -23,7 +23,7 @@ const WATCHED: &str = "/registry/configmaps/kube-system/watched-";
 #[test]
 #[ignore = "needs a test bed, curl, iptables and openssl; soak"]
 fn a_new_ca_locks_the_old_keys_out_also_after_a_join_a_restore_and_a_recovery() {
-    let admin = Admin::with_blank_nodes("", 4, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", 4);
     let _diagnostics = DiagnosticsOnFailure(&admin.fixture);
     let machines = admin.fixture.bed.options().all();
     let (later, nodes) = machines.split_last().unwrap();

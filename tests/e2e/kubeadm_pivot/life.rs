@@ -2,7 +2,7 @@
 
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::page::{Admin, LIMIT};
 use crate::support::backups::create_marker;
 use crate::support::objects::{get, wait_ready};
 use crate::support::on_node::OPERATOR;
@@ -10,7 +10,7 @@ use crate::support::on_node::OPERATOR;
 #[test]
 #[ignore = "needs a test bed, etcd 3.5, Kubernetes 1.33 and Kubernetes 1.34; core soak"]
 fn a_cluster_pivots_grows_is_upgraded_and_replaces_its_first_node() {
-    let admin = Admin::with_blank_nodes("1.33", 3, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("1.33", 3);
     let nodes = admin.fixture.bed.options().all();
     create_three_members(&admin, &nodes);
     create_marker(&admin.fixture, "before");
@@ -22,18 +22,10 @@ fn a_cluster_pivots_grows_is_upgraded_and_replaces_its_first_node() {
 #[test]
 #[ignore = "needs a test bed, etcd 3.5 and Kubernetes 1.30; soak"]
 fn the_oldest_kubeadm_gets_three_members_and_takes_them_back() {
-    let admin = Admin::with_blank_nodes("1.30", 3, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("1.30", 3);
     let nodes = admin.fixture.bed.options().all();
     create_three_members(&admin, &nodes);
     super::release::release(&admin, &nodes);
-}
-
-#[test]
-#[ignore = "needs a test bed, etcd 3.7 and Kubernetes 1.37; soak"]
-fn the_newest_kubeadm_gets_three_members_of_etcd_3_7() {
-    let admin = Admin::with_blank_nodes("1.37", 3, ("etcd-3.7", "3.7.3"));
-    create_three_members(&admin, &admin.fixture.bed.options().all());
-    assert_eq!(admin.fixture.cluster()["spec"]["version"], "3.7.3");
 }
 
 fn create_three_members(admin: &Admin, nodes: &[Node]) {

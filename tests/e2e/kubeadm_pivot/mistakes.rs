@@ -3,7 +3,7 @@
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT, line_with};
+use super::page::{Admin, LIMIT, line_with};
 use crate::support::KillOnDrop;
 use crate::support::backups::create_marker;
 use crate::support::objects::{NAMESPACE, kubectl, wait_ready};
@@ -12,7 +12,7 @@ use crate::support::on_node::{OPERATOR, doctor, recover};
 #[test]
 #[ignore = "needs a test bed; soak"]
 fn a_retry_a_join_without_a_relay_and_a_reset_of_one_of_two_members_are_cured() {
-    let admin = Admin::with_blank_nodes("", 2, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", 2);
     let [first, second] = &admin.fixture.bed.options().all()[..] else { panic!() };
     init_without_the_written_file(&admin, first);
     start_afresh(&admin, first);

@@ -1,6 +1,7 @@
 //! Runs the page's commands on blank nodes that have the package, with the bed's addresses and its
 //! mirror of images. The README has the same commands.
 
+use std::process::Command;
 use std::time::Duration;
 
 use etcd_operator_bed::layout::Node;
@@ -19,24 +20,18 @@ const IGNORED: &str = "--ignore-preflight-errors=SystemVerification,Swap,NumCPU,
 pub const IMAGE: &str = concat!("localhost/etcd-operator:v", env!("CARGO_PKG_VERSION"));
 const FIRST_NODE: &str = "Create the first node";
 
-/// The name of an etcd in `tests/tools.sh`, and its version.
-type Etcd = (&'static str, &'static str);
-pub const DEFAULT_ETCD: Etcd = ("etcd", "3.6.18");
-
 pub struct Admin {
     pub fixture: Fixture,
-    /// What `boot` needs for an etcd other than its default.
-    version_flag: String,
 }
 
 impl Admin {
     /// An empty version of Kubernetes is the bed's default.
-    pub fn with_blank_nodes(kubernetes: &str, nodes: u8, etcd: Etcd) -> Self {
-        Self::on_blank(Options { nodes, kubernetes: kubernetes.into(), ..Options::default() }, etcd)
+    pub fn with_blank_nodes(kubernetes: &str, nodes: u8) -> Self {
+        Self::on_blank(Options { nodes, kubernetes: kubernetes.into(), ..Options::default() })
     }
 
     /// Like [`Self::with_blank_nodes`], with any machines.
-    pub fn on_blank(machines: Options, (etcd_tool, etcd_version): Etcd) -> Self {
+    pub fn on_blank(machines: Options) -> Self {
         let fixture =
             Fixture::up(&Options { installer: Installer::Kubeadm, is_blank: true, ..machines });
         let package = tempfile::tempdir().unwrap();
@@ -47,20 +42,26 @@ impl Admin {
             let _ = std::fs::remove_file(&installed);
             std::fs::copy(package.path().join(program), installed).unwrap();
         }
-        fixture.bed.load_etcd(etcd_tool, &format!("v{etcd_version}")).unwrap();
-        let is_default = etcd_version == DEFAULT_ETCD.1;
-        let version_flag =
-            if is_default { String::new() } else { format!(" --etcd-version {etcd_version}") };
-        Self { fixture, version_flag }
+        let admin = Self { fixture };
+        admin.load_etcd();
+        admin
+    }
+
+    /// Loads the etcd that `boot` must choose for this bed's kubeadm. No other one can be pulled.
+    pub fn load_etcd(&self) {
+        let kubeadm = self.fixture.bed.layout.bin("kubeadm");
+        let printed = Command::new(kubeadm).args(["version", "--output=short"]).output().unwrap();
+        let is_newest = text_of(&printed).starts_with("v1.38.");
+        let (tool, tag) = if is_newest { ("etcd-3.7", "v3.7.5") } else { ("etcd", "v3.6.18") };
+        self.fixture.bed.load_etcd(tool, tag).unwrap();
     }
 
     /// Runs a script as root on a node. Returns its exit code and its output.
     pub fn attempt(&self, on: &Node, script: &str) -> (i32, String) {
         println!("--- {}: {script}", on.name);
-        let mut bash = node::inside(on).unwrap();
-        bash.args(["bash", "-euo", "pipefail", "-c", &format!("cd /var/lib\n{script}")]);
-        bash.env_clear().env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
-        let output = bash.env("HOME", "/run/blank").output().unwrap();
+        let script_in_folder = format!("cd /var/lib\n{script}");
+        let mut bash = node::shell(on).unwrap();
+        let output = bash.args(["-euo", "pipefail", "-c", &script_in_folder]).output().unwrap();
         println!("{}", text_of(&output));
         (output.status.code().unwrap(), text_of(&output))
     }
@@ -87,7 +88,7 @@ impl Admin {
             let line = line.replace("api.example.com:6443", &endpoint);
             match line.split(" #").next().unwrap().trim() {
                 boot if boot.starts_with("etcd-operator boot --control") => {
-                    format!("{boot} --config /etc/kubernetes/kubeadm.yaml{}", self.version_flag)
+                    format!("{boot} --config /etc/kubernetes/kubeadm.yaml")
                 }
                 upgrade if upgrade.starts_with("kubeadm upgrade") => format!("{upgrade} {IGNORED}"),
                 other => other.to_owned(),

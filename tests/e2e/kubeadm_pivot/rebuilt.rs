@@ -11,7 +11,7 @@ use etcd_operator_bed::layout::{Node, OPERATOR_IMAGE, write};
 use etcd_operator_bed::stores::{ID, SECRET};
 use serde_json::Value;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT, join_command, line_with};
+use super::page::{Admin, LIMIT, join_command, line_with};
 use crate::rebuild::bucket::{Bucket, files_below, until_keys_are_saved};
 use crate::rebuild::command::SHARED;
 use crate::support::backups::{self, RECIPIENT, can_restore, catalog_of, create_marker};
@@ -28,7 +28,7 @@ pub const OLD_IMAGE: &str = "localhost/etcd-operator:v0.0.0";
 #[test]
 #[ignore = "needs a test bed, an object store and zstd; core soak"]
 fn one_command_sets_up_the_backup_that_survives_the_loss_of_all_machines() {
-    let mut admin = Admin::with_blank_nodes("", 3, DEFAULT_ETCD);
+    let mut admin = Admin::with_blank_nodes("", 3);
     let lost = admin.fixture.bed.options().all();
     create_cluster(&admin, &lost);
     let bucket = Bucket::empty(&admin.fixture);
@@ -68,7 +68,7 @@ fn one_command_sets_up_the_backup_that_survives_the_loss_of_all_machines() {
 #[test]
 #[ignore = "needs a test bed and the last release; core soak"]
 fn a_backup_of_the_last_release_becomes_a_cluster_of_this_one() {
-    let mut admin = Admin::with_blank_nodes("", 1, DEFAULT_ETCD);
+    let mut admin = Admin::with_blank_nodes("", 1);
     let lost = admin.fixture.bed.options().all();
     load_release(&admin, &lost[0]);
     create_node_with_backup(&admin, &lost[0], &format!("--image {OLD_IMAGE} --size 1"));
@@ -95,7 +95,7 @@ fn a_backup_of_the_last_release_becomes_a_cluster_of_this_one() {
 #[test]
 #[ignore = "needs a test bed; soak"]
 fn without_the_key_of_etcds_ca_the_rebuilt_cluster_has_a_new_one() {
-    let mut admin = Admin::with_blank_nodes("", 1, DEFAULT_ETCD);
+    let mut admin = Admin::with_blank_nodes("", 1);
     let lost = admin.fixture.bed.options().all();
     create_node_with_backup(&admin, &lost[0], "");
     let (old_ca, _) = ca_secret(&admin);
@@ -173,7 +173,7 @@ fn replace_machines(admin: &mut Admin) -> Vec<Node> {
     for machine in &new {
         admin.fixture.bed.start_blank(machine).unwrap();
     }
-    admin.fixture.bed.load_etcd(DEFAULT_ETCD.0, &format!("v{}", DEFAULT_ETCD.1)).unwrap();
+    admin.load_etcd();
     new
 }
 

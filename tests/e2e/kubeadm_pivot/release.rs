@@ -7,7 +7,7 @@ use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node;
 use serde_json::Value;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::page::{Admin, LIMIT};
 use crate::support::backups::create_marker;
 use crate::support::objects::get;
 use crate::support::on_node::OPERATOR;
@@ -137,7 +137,7 @@ const CUTS: [&[Step]; 3] = [
 #[test]
 #[ignore = "needs a test bed; soak; one core"]
 fn the_power_is_cut_in_each_step_of_the_release() {
-    let admin = Admin::with_blank_nodes("", 3, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", 3);
     let (fixture, nodes) = (&admin.fixture, admin.fixture.bed.options().all());
     admin.join_others(&admin.create_first_node(&nodes[0]));
     let members = member_ids(fixture, &nodes[0]);

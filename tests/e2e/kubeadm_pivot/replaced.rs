@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::page::{Admin, LIMIT};
 use crate::support::backups::until_nodes_record_changes;
 use crate::support::objects::{kubectl, wait_ready};
 use crate::support::runbook::Runbook;
@@ -13,7 +13,7 @@ use crate::support::space;
 #[test]
 #[ignore = "needs a test bed; core soak"]
 fn three_machines_are_replaced_unnoticed_and_an_earlier_deletion_is_undone() {
-    let admin = Admin::with_blank_nodes("", 6, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", 6);
     let (fixture, machines) = (&admin.fixture, admin.fixture.bed.options().all());
     let commands = admin.create_first_node(&machines[0]);
     admin.unnoticed("the joins", &machines[..1], || {

@@ -3,7 +3,7 @@
 
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, IMAGE, LIMIT, join_command};
+use super::page::{Admin, IMAGE, LIMIT, join_command};
 use super::{ca_key, leftovers, release, replaced, rotation};
 use crate::support::backups::create_marker;
 use crate::support::objects::wait_ready;
@@ -11,7 +11,7 @@ use crate::support::objects::wait_ready;
 #[test]
 #[ignore = "needs a test bed; core soak"]
 fn a_cluster_gets_a_new_node_and_a_new_ca_and_returns_to_stock_kubeadm() {
-    let admin = Admin::with_blank_nodes("", 5, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", 5);
     let (fixture, machines) = (&admin.fixture, admin.fixture.bed.options().all());
     let (first_nodes, nodes) = (&machines[..3], &machines[1..4]);
     let commands = admin.create_first_node(&machines[0]);

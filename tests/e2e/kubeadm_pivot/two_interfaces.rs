@@ -5,7 +5,7 @@ use etcd_operator_bed::faults::{self, Direction};
 use etcd_operator_bed::layout::{NAT_ADDRESS, Node};
 use etcd_operator_bed::{Options, Uplink};
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT, line_with};
+use super::page::{Admin, LIMIT, line_with};
 use crate::support::objects::{NAMESPACE, kubectl, wait_ready};
 
 const BIND_PORT: u16 = 16443;
@@ -15,7 +15,7 @@ const BIND_PORT: u16 = 16443;
 fn machines_with_two_interfaces_a_mirror_and_another_port_get_three_members() {
     let machines =
         Options { uplink: Uplink::Nat, bind_port: Some(BIND_PORT), ..Options::default() };
-    let admin = Admin::on_blank(machines, DEFAULT_ETCD);
+    let admin = Admin::on_blank(machines);
     let nodes = admin.fixture.bed.options().all();
     let [first, second, third] = &nodes[..] else { panic!() };
     for node in &nodes {

@@ -4,7 +4,7 @@
 use etcd_operator_bed::faults::{self, Process};
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, IMAGE, LIMIT, join_command, line_with};
+use super::page::{Admin, IMAGE, LIMIT, join_command, line_with};
 use super::rebuilt::{OLD_IMAGE, load_release};
 use super::{ca_key, release};
 use crate::support::backups::create_marker;
@@ -23,7 +23,7 @@ fn one_node_gets_the_key_then_a_new_ca_and_returns_to_kubeadm() {
 }
 
 fn upgrade_rotate_and_release(size: u8) {
-    let admin = Admin::with_blank_nodes("", size, DEFAULT_ETCD);
+    let admin = Admin::with_blank_nodes("", size);
     let fixture = &admin.fixture;
     let nodes = fixture.bed.options().all();
     create_with_last_release(&admin, &nodes);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use etcd_operator_bed::Options;
 use etcd_operator_bed::layout::Node;
 
-use super::page::{Admin, DEFAULT_ETCD, LIMIT};
+use super::page::{Admin, LIMIT};
 use crate::support::objects::{NAMESPACE, kubectl, wait_ready};
 use crate::support::on_node::OPERATOR;
 
@@ -13,7 +13,7 @@ use crate::support::on_node::OPERATOR;
 #[ignore = "needs a test bed; core soak"]
 fn two_control_plane_nodes_and_a_worker_tolerate_the_loss_of_each_machine() {
     let machines = Options { nodes: 2, has_worker: true, ..Options::default() };
-    let admin = Admin::on_blank(machines, DEFAULT_ETCD);
+    let admin = Admin::on_blank(machines);
     let (fixture, options) = (&admin.fixture, admin.fixture.bed.options());
     let (control_plane, worker) = (options.all(), options.worker().unwrap());
     let join_commands = admin.create_first_node(&control_plane[0]);

@@ -101,10 +101,10 @@ fn until_tracing_is(fixture: &Fixture, value: u8) {
 }
 
 #[test]
-#[ignore = "needs a test bed and Kubernetes 1.37; soak"]
-fn kubernetes_1_37_pivots_with_etcd_3_6() {
+#[ignore = "needs a test bed and Kubernetes 1.38; soak"]
+fn kubernetes_1_38_pivots_with_etcd_3_6() {
     for wiring in [ApiServerEtcd::All, ApiServerEtcd::Relay] {
-        let fixture = on("1.37", wiring);
+        let fixture = on("1.38", wiring);
         assert_pivots(&fixture, "3.6.", || fixture.pivot(3));
     }
 }

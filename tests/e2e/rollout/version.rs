@@ -12,7 +12,7 @@ use etcd_operator_witness::Invariant;
 const LIMIT: Duration = Duration::from_secs(600);
 /// The bed's own version, the next minor version, and a patch release of that which no node has.
 const BEFORE: &str = "3.6.18";
-const NEXT: &str = "3.7.3";
+const NEXT: &str = "3.7.5";
 const ABSENT: &str = "3.7.2";
 
 fn patch(fixture: &Fixture, spec: &str) {

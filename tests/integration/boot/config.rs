@@ -50,10 +50,23 @@ fn settings_of_the_wrong_form_are_refused_and_never_dropped() {
         ),
         ("v1beta4", "Init", "nodeRegistration: {ignorePreflightErrors: Swap}", "must be a list"),
         ("v1beta2", "Cluster", "clusterName: old", "kubeadm config migrate"),
+        ("v1beta4", "Cluster", "encryptionAlgorithm: ML-DSA-65", "choose RSA or ECDSA"),
     ] {
         let config = format!(
             "{{apiVersion: kubeadm.k8s.io/{version}, kind: {kind}Configuration, {fields}}}"
         );
+        disk.changes_nothing(&[ADDRESS, "--config", &disk.write("own.yaml", &config)], 2, phrase);
+    }
+}
+
+#[test]
+fn a_file_that_is_too_large_or_too_deeply_nested_is_refused() {
+    let disk = Disk::new();
+    for (config, phrase) in [
+        ("#".repeat((1 << 20) + 1), "larger than 1 MiB"),
+        ("[".repeat(100_000), "not valid YAML"),
+        (format!("{}{}", "{a: ".repeat(65), "}".repeat(65)), "not valid YAML"),
+    ] {
         disk.changes_nothing(&[ADDRESS, "--config", &disk.write("own.yaml", &config)], 2, phrase);
     }
 }

@@ -11,6 +11,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::Command;
 
+use etcd_operator_api::cluster::DEFAULT_VERSION;
 use etcd_operator_client::clock;
 use etcd_operator_etcd::yaml::decode_all;
 use etcd_operator_pki::Ca;
@@ -123,6 +124,24 @@ fn it_can_be_repeated_but_never_gives_a_used_node_an_empty_etcd() {
     disk.changes_nothing(&[ADDRESS], 0, "has pivoted");
     disk.reset();
     disk.changes_nothing(&[ADDRESS], 6, "boot --join");
+}
+
+#[test]
+fn the_default_etcd_follows_the_version_of_kubernetes_or_else_that_of_kubeadm() {
+    let (etcd_3_6, etcd_3_7) = (format!("etcd:v{DEFAULT_VERSION} "), "etcd:v3.7.");
+    let disk = Disk::new();
+    disk.boot(&[ADDRESS], 0, &etcd_3_6);
+    for newer in ["v1.37.0", "1.38.0-rc.0", "stable-1.38"] {
+        disk.boot(&[ADDRESS, "--kubernetes-version", newer], 0, etcd_3_7);
+    }
+
+    let kubeadm = disk.write("bin/kubeadm", "#!/bin/sh\necho v1.38.0\n");
+    assert!(Command::new("chmod").args(["+x", &kubeadm]).status().unwrap().success());
+    disk.boot(&[ADDRESS, "--kubernetes-version=stable"], 0, etcd_3_7);
+    disk.boot(&[ADDRESS, "--kubernetes-version=v1.36.8"], 0, &etcd_3_6);
+    disk.boot(&[ADDRESS, "--etcd-version=3.6.16"], 0, "etcd:v3.6.16");
+    disk.reset();
+    disk.boot(&["--join=192.0.2.9", "--dry-run"], 0, etcd_3_7);
 }
 
 #[test]

@@ -6,9 +6,10 @@ use std::path::PathBuf;
 
 use clap::builder::UnknownArgumentValueParser;
 use clap::{Arg, Args};
-use etcd_operator_api::cluster::{DEFAULT_REPOSITORY, DEFAULT_VERSION};
+use etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 use etcd_operator_types::{EtcdVersion, MinorVersion, Ports, url};
 
+use super::etcd_version;
 use crate::node_relay::NodeFlags;
 
 const FIRST_NODE: &str = "The first node";
@@ -57,9 +58,9 @@ pub struct BootArgs {
     /// registry.k8s.io/etcd]
     #[arg(long, value_name = "REPOSITORY", value_parser = etcd_operator_install::parse_repository)]
     etcd_repository: Option<String>,
-    /// Version of etcd
-    #[arg(long, value_name = "VERSION", default_value = DEFAULT_VERSION, value_parser = version)]
-    pub(super) etcd_version: EtcdVersion,
+    /// Version of etcd [default: 3.7.5 from Kubernetes 1.37 on, otherwise 3.6.18]
+    #[arg(long, value_name = "VERSION", value_parser = version)]
+    etcd_version: Option<EtcdVersion>,
     /// Check everything and list the files, but write nothing
     #[arg(long)]
     pub(super) dry_run: bool,
@@ -108,10 +109,15 @@ pub struct BootArgs {
 }
 
 impl BootArgs {
+    /// The version of etcd, for the version of Kubernetes that kubeadm's configuration names.
+    pub(super) fn etcd_version(&self, kubernetes: &str) -> EtcdVersion {
+        self.etcd_version.clone().unwrap_or_else(|| etcd_version::default_for(kubernetes))
+    }
+
     /// The image of boot etcd and of the relay. `of_kubeadm` is the repository that its configuration implies.
-    pub(super) fn image(&self, of_kubeadm: Option<String>) -> String {
+    pub(super) fn image(&self, of_kubeadm: Option<String>, version: &EtcdVersion) -> String {
         let repository = self.etcd_repository.clone().or(of_kubeadm);
-        format!("{}:v{}", repository.as_deref().unwrap_or(DEFAULT_REPOSITORY), self.etcd_version)
+        format!("{}:v{version}", repository.as_deref().unwrap_or(DEFAULT_REPOSITORY))
     }
 
     pub(super) fn is_on_own_node(&self) -> bool {

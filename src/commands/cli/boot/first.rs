@@ -67,14 +67,15 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
         Config::read(args, rebuilt.as_ref().and_then(|rebuilt| rebuilt.kubeadm_config.as_deref()))?;
     let addresses = Addresses::choose(args, relay, &config, rebuilt.as_ref())?;
     let ip = addresses.node;
+    let version = args.etcd_version(config.kubernetes_version());
     let etcd = BootEtcd {
         name: rebuilt.as_ref().map_or(boot::NAME, |rebuilt| &rebuilt.name).to_owned(),
         ip,
         peer_url: rebuilt
             .as_ref()
             .map_or(url::https(ip, PEER_PORT), |rebuilt| rebuilt.peer_url.clone()),
-        image: args.image(config.etcd_repository()),
-        version: args.etcd_version.clone(),
+        image: args.image(config.etcd_repository(), &version),
+        version,
         data_dir,
         pki_dir: config.pki_dir(),
     };

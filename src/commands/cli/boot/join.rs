@@ -26,6 +26,8 @@ use super::{create_dir, kubelet, traces};
 use crate::node_relay::{NodeRelay, OWN_LINKAGE};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
+/// A node that joins has no configuration that names a version.
+const KUBERNETES_OF_KUBEADM: &str = "";
 const API_SERVER: &str = "kube-apiserver.yaml";
 const KUBELET_KUBECONFIG: &str = "/etc/kubernetes/kubelet.conf";
 
@@ -52,7 +54,8 @@ pub(super) async fn prepare(args: &BootArgs, relay: &NodeRelay<'_>) -> Result<()
             return Err(traces::refuse_leftovers(&leftovers(), why));
         }
     }
-    let image = args.image(args.image_repository.as_deref().map(etcd_repository_in));
+    let repository = args.image_repository.as_deref().map(etcd_repository_in);
+    let image = args.image(repository, &args.etcd_version(KUBERNETES_OF_KUBEADM));
     let manifest = relay.manifest();
     if args.dry_run {
         say!(

@@ -8,7 +8,7 @@ use etcd_operator_client::{ApiServers, ClientOptions};
 use etcd_operator_command::output::say;
 use etcd_operator_etcd::yaml;
 use etcd_operator_install::pivot::read_join_command;
-use etcd_operator_node::kubeadm::documents::text;
+use etcd_operator_types::json::text;
 
 use super::args::BootArgs;
 use super::error::{BootError, Result};

@@ -3,11 +3,10 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::yaml::decode_all;
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::boot;
-use etcd_operator_node::kubeadm::documents::{
-    ADDRESS, CLUSTER, INIT, NODE_NAME, items, of_kind, set, text,
-};
+use etcd_operator_node::kubeadm::documents::{ADDRESS, CLUSTER, INIT, NODE_NAME, of_kind};
+use etcd_operator_types::json::{items, set, text};
 use serde_json::{Value, json};
 
 use super::args::BootArgs;
@@ -82,6 +81,7 @@ impl Config {
             let why = "--config: nodeRegistration.ignorePreflightErrors must be a list";
             return Err(BootError::Usage(why.into()));
         }
+        check_key_algorithm(&cluster)?;
         apply_flags(args, &mut init, &mut cluster);
         Ok(Self { init, cluster, others: documents })
     }
@@ -124,6 +124,11 @@ impl Config {
             Err(_) if endpoint.contains(':') => format!("https://{endpoint}"),
             Err(_) => format!("https://{endpoint}:{port}"),
         })
+    }
+
+    /// A version, a label such as `stable`, or nothing.
+    pub(super) fn kubernetes_version(&self) -> &str {
+        text(&self.cluster, KUBERNETES_VERSION)
     }
 
     pub(super) fn pki_dir(&self) -> PathBuf {
@@ -289,6 +294,18 @@ fn apply_flags(args: &BootArgs, init: &mut Value, cluster: &mut Value) {
     set_if_given(init, "/nodeRegistration/criSocket", json!(args.cri_socket));
 }
 
+/// kubeadm accepts ML-DSA from 1.38 on, but `pivot` could not use the keys that kubeadm then creates.
+fn check_key_algorithm(cluster: &Value) -> Result<()> {
+    let algorithm = text(cluster, "/encryptionAlgorithm");
+    if !algorithm.starts_with("ML-DSA") {
+        return Ok(());
+    }
+    Err(BootError::Usage(format!(
+        "--config: the operator cannot use keys of the encryptionAlgorithm {algorithm}; choose RSA or \
+         ECDSA, such as ECDSA-P256"
+    )))
+}
+
 /// Adding a flag to those of another form would drop the user's own.
 fn check_flags_form(document: &Value, pointer: &str) -> Result<()> {
     let version = text(document, "/apiVersion");
@@ -343,9 +360,7 @@ fn add_flag(document: &mut Value, pointer: &str, name: &str, value: &str) {
 
 fn read_file(file: &Path) -> Result<Vec<Value>> {
     let invalid = |why: String| BootError::Usage(format!("--config {}: {why}", file.display()));
-    let content = std::fs::read(file).map_err(|error| invalid(error.to_string()))?;
-    let mut documents = decode_all(&content).map_err(|error| invalid(error.to_string()))?;
-    documents.retain(|document| !document.is_null());
+    let documents = yaml::read_config(file).map_err(|error| invalid(error.to_string()))?;
     if documents.iter().any(|document| {
         text(document, "/kind").is_empty() || text(document, "/apiVersion").is_empty()
     }) {
@@ -375,8 +390,7 @@ fn installed_api_version() -> String {
 }
 
 fn to_yaml<'a>(documents: impl Iterator<Item = &'a Value>) -> Result<String> {
-    let documents: std::result::Result<Vec<_>, _> =
-        documents.map(serde_saphyr::to_string).collect();
+    let documents: std::result::Result<Vec<_>, _> = documents.map(yaml::encode).collect();
     let documents = documents.map_err(|error| BootError::Usage(format!("--config: {error}")))?;
     Ok(documents.join("---\n"))
 }

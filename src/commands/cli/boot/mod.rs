@@ -9,6 +9,7 @@ mod addresses;
 mod args;
 mod certificates;
 mod error;
+mod etcd_version;
 mod first;
 mod installed_kubeadm;
 mod join;

@@ -2,7 +2,7 @@
 
 use std::net::Ipv4Addr;
 
-use etcd_operator_api::cluster::{DEFAULT_REPOSITORY, DEFAULT_VERSION};
+use etcd_operator_api::cluster::DEFAULT_REPOSITORY;
 use etcd_operator_api::{EtcdCluster, EtcdMember};
 use etcd_operator_types::url;
 use kube::{Api, Client, ResourceExt as _};
@@ -49,10 +49,9 @@ pub(super) fn join_command(cluster: &EtcdCluster, members: &[EtcdMember]) -> Opt
     let seat = members.iter().find_map(|member| member.spec.seat.as_ref())?;
     let (repository, version) = seat.pod.image.rsplit_once(":v")?;
     let port = url::address(&members.iter().find_map(relay_url)?)?.port();
-    let image = flags_unless_default(&[
-        ("--etcd-repository", repository, DEFAULT_REPOSITORY),
-        ("--etcd-version", version, DEFAULT_VERSION),
-    ]);
+    let repository = flags_unless_default(&[("--etcd-repository", repository, DEFAULT_REPOSITORY)]);
+    // The default version depends on the kubeadm of the node that joins.
+    let image = format!("{repository} --etcd-version {version}");
     let names = name_flags(&cluster.namespace().unwrap_or_default(), &cluster.name_any());
     let port = if port == DEFAULT_RELAY_PORT { String::new() } else { format!(" --port {port}") };
     Some(format!("etcd-operator boot --join {addresses}{image}{names}{port}"))

@@ -154,6 +154,11 @@ pub struct RequiredIndex {
     pub index: u64,
 }
 
+impl RequiredIndex {
+    /// Stands for the unknown end of a log that was deleted. No copy of that log reaches it.
+    pub const OF_DELETED_LOG: u64 = u64::MAX;
+}
+
 /// An in-place upgrade of the keeper.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

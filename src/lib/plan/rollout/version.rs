@@ -4,8 +4,10 @@ use etcd_operator_types::{EtcdVersion, MinorVersion};
 
 use crate::{Downgrade, MemberId};
 
-/// The oldest supported etcd: the first 3.5 from which the upgrade to 3.6 is safe.
+/// The oldest supported etcd. Earlier ones can leave removed members in their data.
 pub const OLDEST: EtcdVersion = EtcdVersion::new(3, 5, 26);
+/// The patch releases that etcd's upgrade guides require before the next minor version.
+const UPGRADES_FROM: [EtcdVersion; 2] = [EtcdVersion::new(3, 5, 32), EtcdVersion::new(3, 6, 11)];
 /// The first version that can convert its data for the previous one.
 const DOWNGRADES_FROM: MinorVersion = MinorVersion(3, 6);
 
@@ -116,9 +118,10 @@ fn upgrade_skew(lowest: &EtcdVersion, to: MinorVersion) -> Option<String> {
              time; set spec.version to {reachable}.x first"
         ));
     }
-    (to == reachable && *lowest < OLDEST).then(|| {
+    let required = UPGRADES_FROM.into_iter().find(|patch| patch.minor() == lowest.minor())?;
+    (to == reachable && *lowest < required).then(|| {
         format!(
-            ", but a member runs {lowest}; set spec.version to {OLDEST} or a later patch release \
+            ", but a member runs {lowest}; set spec.version to {required} or a later patch release \
              first"
         )
     })

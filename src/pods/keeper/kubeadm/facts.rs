@@ -16,6 +16,7 @@ use etcd_operator_node::{disk, identity};
 use etcd_operator_types::{EtcdVersion, KeeperReason};
 
 use super::data_dir::DataDirWatch;
+use super::member_dir::MemberDirWatch;
 use super::table::{Data, Facts, KeeperRole, ManifestFact, Request};
 use super::trial::Trial;
 use crate::args::KubeadmArgs;
@@ -41,6 +42,7 @@ pub struct Kubeadm {
     pub(super) error: Option<String>,
     absent_since: Option<Instant>,
     pub(super) data_dir: DataDirWatch,
+    pub(super) member_dir: MemberDirWatch,
     /// Since when the keeper has failed to run a member that kubeadm's pod might run.
     pub(super) failing_since: Option<Instant>,
     /// Whether the file has been missing, which stops etcd. An administrator may have mounted
@@ -65,6 +67,7 @@ impl Kubeadm {
             manifest: None,
             error: None,
             data_dir: DataDirWatch::new(&paths.data),
+            member_dir: MemberDirWatch::new(&paths.data),
             absent_since: None,
             failing_since: None,
             was_stopped: false,
@@ -121,17 +124,11 @@ impl Kubeadm {
     }
 
     /// Why the next cold start would use other data, and lose the writes that etcd accepts now.
-    /// `pid` is that of etcd, once its `member` directory exists.
-    pub(super) fn data_mismatch(
-        &mut self,
-        paths: &Paths,
-        pid: Option<u32>,
-    ) -> Option<KeeperReason> {
+    pub(super) fn data_mismatch(&self, paths: &Paths, etcd_pid: u32) -> Option<KeeperReason> {
         if self.names_other_data(paths) {
             return Some(KeeperReason::ManifestMismatch);
         }
-        if self.data_dir.is_moved() || pid.is_some_and(|pid| self.data_dir.is_member_replaced(pid))
-        {
+        if self.data_dir.is_moved() || self.member_dir.is_replaced_under(etcd_pid) {
             tracing::warn!("etcd's data was moved away while it ran");
             return Some(KeeperReason::ForeignData);
         }

@@ -6,6 +6,7 @@
 mod crl;
 mod data_dir;
 mod facts;
+mod member_dir;
 mod rehearsal;
 mod release;
 mod runner;

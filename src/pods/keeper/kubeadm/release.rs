@@ -87,7 +87,7 @@ impl Kubeadm {
     /// be lost.
     fn must_stop(&mut self, paths: &Paths, etcd: &Child) -> bool {
         let manifest = self.manifest();
-        self.is_removed(manifest) || self.data_mismatch(paths, Some(etcd.pid())).is_some()
+        self.is_removed(manifest) || self.data_mismatch(paths, etcd.pid()).is_some()
     }
 
     /// Keeps the member running on loopback ports until kubeadm's etcd is there, if the quorum may

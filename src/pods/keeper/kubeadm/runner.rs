@@ -4,12 +4,14 @@ use std::ops::ControlFlow::{self, Break, Continue};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use etcd_operator_node::contract::KubeadmState;
+use etcd_operator_node::contract::{KubeadmState, RequiredIndex};
+use etcd_operator_node::identity;
 use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{KeeperPhase, KeeperReason};
 
 use super::Kubeadm;
 use super::facts::request;
+use super::member_dir::MemberDirWatch;
 use super::table::{self, Action, Data, Facts, KeeperRole, ManifestFact, Request};
 use super::takeover::has_stopped_nothing;
 use crate::clock::{instant, now};
@@ -43,6 +45,7 @@ impl Kubeadm {
                 if facts.request == Request::Adopt {
                     consume_request(keeper);
                 }
+                self.record_replaced_log(keeper);
                 self.run_member(keeper)
             }
             Action::TakeOver => {
@@ -58,6 +61,24 @@ impl Kubeadm {
             }
             Action::LeaveToKubeadm | Action::Release => Some(self.leave_to_kubeadm(keeper, &facts)),
         }
+    }
+
+    /// Keeps the start table from starting the member on an earlier copy of its log.
+    fn record_replaced_log(&self, keeper: &mut Keeper) {
+        let state = &mut keeper.file.state;
+        let owner = keeper.order.as_ref().and_then(|order| identity::newest(order, state));
+        let required = owner.and_then(|owner| self.member_dir.required_index(owner));
+        if required.is_some() && required != state.required_index {
+            state.required_index = required;
+            keeper.save("the log was replaced");
+        }
+    }
+
+    /// kubeadm's pod continues whichever log it finds, and a later takeover must accept that log.
+    fn forget_replaced_log(&mut self, keeper: &mut Keeper) {
+        self.member_dir = MemberDirWatch::new(&keeper.paths.data);
+        let required = &mut keeper.file.state.required_index;
+        required.take_if(|required| required.index == RequiredIndex::OF_DELETED_LOG);
     }
 
     fn run_member(&mut self, keeper: &mut Keeper) -> Option<Next> {
@@ -80,6 +101,7 @@ impl Kubeadm {
             let stalled = format!("the keeper could not run etcd: {}", keeper.file.state.message);
             fail_request(keeper, self.trial_failure().unwrap_or(stalled));
         }
+        self.forget_replaced_log(keeper);
         self.set_held(keeper, false);
         // The node's quorum guard asks the keeper whether the member is ready, also while kubeadm's
         // pod runs it.
@@ -120,7 +142,8 @@ impl Kubeadm {
                 data: Data::Own,
             },
         };
-        let pid = running.was_ready.then(|| running.etcd.pid());
+        let pid = running.etcd.pid();
+        self.member_dir.follow(pid, running.owner);
         if let Some(reason) = self.data_mismatch(&keeper.paths, pid) {
             return Break(StopCause::Stop(reason));
         }

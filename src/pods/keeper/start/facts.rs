@@ -277,6 +277,11 @@ impl Observer<'_> {
         };
         let finding = match last_index {
             Ok(Ok(last)) if last >= index => return Ok((LogFact::Complete, None)),
+            Ok(Ok(_)) if index == RequiredIndex::OF_DELETED_LOG => {
+                "the log that etcd used was deleted, and a copy was put in its place, as a failed \
+                 `kubeadm upgrade` does"
+                    .to_owned()
+            }
             Ok(Ok(last)) => format!("the log ends at index {last}, but previously reached {index}"),
             Ok(Err(error @ WalError::Io { .. })) => return Err(error),
             Ok(Err(error)) => format!("{error}; the log previously reached {index}"),

@@ -194,6 +194,10 @@ impl Inherited {
         keeper.version = Some(version);
         keeper.file.state.runs_with = Some(running.order.etcd.clone());
         keeper.file.state.etcd_pid = Some(pid);
+        // A state file from before format 6, as on an old disk, lacks the CA.
+        let recorded = keeper.file.state.loaded_ca.take();
+        keeper.file.state.loaded_ca =
+            recorded.or_else(|| etcd_operator_node::ca::read(&keeper.paths));
         keeper.publish(KeeperPhase::Running, KeeperReason::TakenOver, "");
         running
     }

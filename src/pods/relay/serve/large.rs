@@ -35,8 +35,12 @@ const LONGEST_CATCH_UP: Duration = Duration::from_secs(300);
 const HANG_TIMEOUT: Duration = Duration::from_secs(40);
 const RECHECK: Duration = Duration::from_millis(250);
 
-/// Whether etcd may have to hold many values in memory for this list.
-pub(super) fn is_large(list: &Bytes) -> bool {
+/// Whether etcd may have to hold many values in memory for this list. It reads and sends those of a
+/// RangeStream in chunks.
+pub(super) fn is_large(path: &str, list: &Bytes) -> bool {
+    if path.ends_with("/RangeStream") {
+        return false;
+    }
     frame::decode::<RangeExtent>(list).is_none_or(|range| {
         let is_limited = (1..=SMALL_LIMIT).contains(&range.limit) && !range.is_sorted_or_filtered();
         !is_limited && !range.count_only
@@ -206,7 +210,9 @@ mod tests {
             (RangeExtent { sort_order: 2, ..limited(1) }, true),
             (RangeExtent { min_mod_revision: 7, ..limited(1) }, true),
         ] {
-            assert_eq!(is_large(&frame::encode(&range)), is_expected, "{range:?}");
+            let list = frame::encode(&range);
+            assert_eq!(is_large("/etcdserverpb.KV/Range", &list), is_expected, "{range:?}");
+            assert!(!is_large("/etcdserverpb.KV/RangeStream", &list), "{range:?}");
         }
     }
 }

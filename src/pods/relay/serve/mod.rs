@@ -290,7 +290,7 @@ impl Server {
                     turn = self.lists.acquire() => turn,
                     () = responder.gone() => return,
                 };
-                if large::is_large(&frame) {
+                if large::is_large(head.method.path(), &frame) {
                     return large::list(upstream, &head, frame, responder).await;
                 }
                 return forward::stream(

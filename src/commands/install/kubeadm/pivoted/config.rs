@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
+use etcd_operator_etcd::yaml;
 use etcd_operator_node::contract::{API_SERVER_PKI, EtcdSettings, MAX_LEARNERS};
-use etcd_operator_node::kubeadm::decode_yaml;
-use etcd_operator_node::kubeadm::documents::{CLUSTER, items, set, text};
+use etcd_operator_node::kubeadm::documents::CLUSTER;
 use etcd_operator_node::render::tuning_flags;
+use etcd_operator_types::json::{items, set, text};
 use etcd_operator_types::{EtcdVersion, MinorVersion, url};
 use kube::Client;
 use serde_json::{Value, json};
@@ -26,11 +27,11 @@ fn config_map() -> Id {
 pub(super) async fn read(client: &Client) -> Result<Option<Value>, InstallError> {
     let found = objects::get(client, &config_map()).await?;
     Ok(found
-        .and_then(|found| decode_yaml(found.get("data")?.get(CLUSTER)?.as_str()?.as_bytes()).ok()))
+        .and_then(|found| yaml::decode(found.get("data")?.get(CLUSTER)?.as_str()?.as_bytes()).ok()))
 }
 
 pub(super) async fn write(client: &Client, config: &Value) -> Result<(), InstallError> {
-    let yaml = serde_saphyr::to_string(config);
+    let yaml = yaml::encode(config);
     let yaml = yaml.map_err(|error| InstallError::Manifest(error.to_string()))?;
     objects::patch(client, &config_map(), &json!({"data": {CLUSTER: yaml}})).await
 }

@@ -16,7 +16,7 @@ fn refusal(running: &[&str], wanted: &str) -> Option<String> {
 #[test]
 fn the_version_may_change_by_one_minor_version() {
     let mixed = ["3.6.16", "3.5.33", "3.6.16"];
-    let table: [(&[&str], &str); 12] = [
+    let table: [(&[&str], &str); 13] = [
         (&["3.6.16"; 3], "3.6.17"),
         (&["3.6.17"; 2], "3.6.16"),
         (&["3.5.33"; 3], "3.6.16"),
@@ -26,7 +26,8 @@ fn the_version_may_change_by_one_minor_version() {
         (&["3.7.1", "3.7.1", "3.7.3"], "3.6.16"),
         (&["3.6.16"; 3], "3.5.33"),
         (&["3.5.21"], "3.5.26"),
-        (&["3.5.26"], "3.6.16"),
+        (&["3.5.32"], "3.6.16"),
+        (&["3.6.11"], "3.7.1"),
         (&["3.6.16", "3.7.1"], "3.6.16"),
         (&[], "3.6.16"),
     ];
@@ -42,7 +43,8 @@ fn any_other_change_is_refused_with_a_remedy() {
     assert_contains(refusal(&["3.7.1"; 3], "3.5.33"), "set spec.version to 3.6.x");
     assert_contains(refusal(&["3.7.1", "3.6.16"], "3.5.33"), "set spec.version to 3.6.x first");
     assert_contains(refusal(&["3.6.16"; 3], "4.0.0"), "3.7.x first");
-    assert_contains(refusal(&["3.5.21"; 3], "3.6.16"), "3.5.26 or a later patch release first");
+    assert_contains(refusal(&["3.5.31"; 3], "3.6.16"), "3.5.32 or a later patch release first");
+    assert_contains(refusal(&["3.6.10"; 3], "3.7.1"), "3.6.11 or a later patch release first");
     assert_contains(refusal(&["3.5.33"; 3], "3.5.9"), "oldest");
     assert_contains(refusal(&["3.5.33"; 3], "latest"), "such as 3.6.16");
 }
