@@ -155,11 +155,15 @@ fn data_dirs(
             && required.member == data.member_id
             && data.last_index < required.index
         {
-            data.suspect = format!(
-                "its log reached index {} before, so the disk is an older copy or the log was \
-                 truncated",
-                required.index
-            );
+            data.suspect = match required.index {
+                RequiredIndex::OF_DELETED_LOG => {
+                    "its log was deleted, and an older copy was put in its place".into()
+                }
+                index => format!(
+                    "its log reached index {index} before, so the disk is an older copy or the log \
+                     was truncated"
+                ),
+            };
         }
         data.name = name;
         all.push(data);

@@ -8,12 +8,14 @@ use std::path::Path;
 use etcd_operator_types::text;
 use serde::Serialize;
 use serde_json::Value;
-use serde_saphyr::DuplicateKeyPolicy;
 pub use serde_saphyr::SerializeError as EncodeError;
+use serde_saphyr::{DuplicateKeyPolicy, Error as ParseError};
 
 /// The largest configuration file, in bytes. kubeadm stores its configuration in ConfigMaps, which
 /// hold no more either.
 const LARGEST_CONFIG: usize = 1 << 20;
+/// The file is parsed again for each.
+const MOST_QUOTED_HASHES: usize = 20;
 
 /// Why a file cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -64,15 +66,37 @@ fn decode_up_to(count: usize, bytes: &[u8]) -> Result<Vec<Value>, YamlError> {
     if let Ok(value) = serde_json::from_str(&text) {
         return Ok(vec![value]);
     }
+    let mut text = String::from(text);
+    for _ in 0..MOST_QUOTED_HASHES {
+        match parse(&text, count) {
+            Ok(documents) => return Ok(documents),
+            Err(error) => {
+                text = with_quoted_hash(&text, &error)
+                    .ok_or_else(|| YamlError::Syntax(error.to_string()))?;
+            }
+        }
+    }
+    Err(YamlError::Syntax("it has many values such as 12e4567; put them in quotes".into()))
+}
+
+fn parse(text: &str, count: usize) -> Result<Vec<Value>, ParseError> {
     let options = serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::LastWins,
         legacy_octal_numbers: true,
         // Otherwise the parser refuses a long run of comment lines in some places.
         emit_comments: false,
     };
-    let documents: Result<_, _> =
-        serde_saphyr::read_with_options(&mut text.as_bytes(), options).take(count).collect();
-    documents.map_err(|error| YamlError::Syntax(error.to_string()))
+    serde_saphyr::read_with_options(&mut text.as_bytes(), options).take(count).collect()
+}
+
+/// Go writes a hash such as `12e4567` without quotes, and the library refuses it as too large a number.
+fn with_quoted_hash(text: &str, error: &ParseError) -> Option<String> {
+    let ParseError::NonFiniteFloat { value: hash, location } = error.without_snippet() else {
+        return None;
+    };
+    let (start, _) = text.char_indices().nth(location.span().offset().try_into().ok()?)?;
+    let (before, rest) = text.split_at_checked(start)?;
+    Some(format!("{before}'{hash}'{}", rest.strip_prefix(hash.as_str())?))
 }
 
 /// Encodes one document. Strings that YAML 1.1 would read as something else are quoted.
@@ -139,7 +163,10 @@ mod tests {
             ("failSwapOn: no", json!({"failSwapOn": false})),
             ("failSwapOn: 'no'", json!({"failSwapOn": "no"})),
             ("a:\n  b: [\n1]\nfailSwapOn: no", json!({"a": {"b": [1]}, "failSwapOn": false})),
-            ("commit: '12e4567'", json!({"commit": "12e4567"})),
+            (
+                "# März\r\ncommit: 12e4567\r\nb: [1e999]",
+                json!({"commit": "12e4567", "b": ["1e999"]}),
+            ),
             // As a string, the kubelet would reject it in the manifest that replaces this one.
             ("periodSeconds: 08", json!({"periodSeconds": 8.0})),
         ] {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ring::digest::{SHA256, digest};
+use etcd_operator_types::Sha256;
 use rustls::CertificateError;
 use rustls::pki_types::UnixTime;
 use x509_parser::certificate::X509Certificate;
@@ -25,8 +25,8 @@ fn id(certificate: &X509Certificate<'_>) -> String {
 /// The ID of the CA that has this SubjectPublicKeyInfo in DER: see [`ca_id`].
 #[must_use]
 pub fn public_key_id(public_key: &[u8]) -> String {
-    let hash = digest(&SHA256, public_key);
-    let leading = hash.as_ref().first_chunk().copied().unwrap_or_default();
+    let hash = Sha256::digest(public_key);
+    let leading = hash.first_chunk().copied().unwrap_or_default();
     format!("{:016x}", u64::from_be_bytes(leading))
 }
 

@@ -9,6 +9,7 @@ use etcd_operator_bed::node;
 use crate::support::Fixture;
 use crate::support::backups::create_marker;
 use crate::support::kubeadm::LIMIT;
+use crate::support::on_node::{OPERATOR, keeper_state};
 use crate::support::workload::{RATE, assert_unnoticed};
 
 /// The bed is not a machine of its own, and has no CoreDNS.
@@ -89,24 +90,50 @@ fn one_node_goes_from_1_33_to_1_34() {
 fn a_member_whose_data_a_failed_upgrade_rolls_back_does_not_return_under_its_id() {
     let fixture = Fixture::adopted(3);
     let victim = &fixture.bed.options().all()[0];
-    let shell = |script: &str| node::exec(victim, &["sh", "-ec", script]).unwrap();
     let id = || fixture.endpoint_status(&victim.url(2379))["header"]["member_id"].clone();
     let old_id = id();
 
-    // The pause makes the copy consistent, so that only its age tells it from the original.
-    faults::signal(victim, Process::Etcd, Signal::Pause).unwrap();
-    shell("cp -r /var/lib/etcd/member /var/lib/copy");
-    faults::signal(victim, Process::Etcd, Signal::Resume).unwrap();
-    create_marker(&fixture, "after-the-copy");
-    // The keeper must find a whole copy, as it does if kubeadm is done before etcd has stopped.
-    faults::signal(victim, Process::Keeper, Signal::Pause).unwrap();
-    shell("rm -r /var/lib/etcd/member; cp -r /var/lib/copy /var/lib/etcd/member");
-    faults::signal(victim, Process::Keeper, Signal::Resume).unwrap();
-
+    roll_data_back(&fixture, victim);
     fixture.until("the member has a new ID", LIMIT, || {
         let id = id();
         !id.is_null() && id != old_id
     });
     fixture.until_adopted(3, LIMIT);
     fixture.assert_has_marker("after-the-copy");
+}
+
+/// Such an upgrade can also leave kubeadm's own manifest, whose pod would start on the copy.
+#[test]
+#[ignore = "needs a test bed; soak; one core"]
+fn an_only_member_stays_down_on_rolled_back_data_until_it_is_released() {
+    let fixture = Fixture::kubeadm(1);
+    let node = &fixture.bed.options().all()[0];
+    let kubeadms_manifest = fixture.manifests().remove(0);
+    fixture.adopt(&["--allow-pause"]);
+    create_marker(&fixture, "before-the-copy");
+    let is_refused = || keeper_state(node, &fixture)["reason"] == "LogBehind";
+
+    roll_data_back(&fixture, node);
+    std::fs::write(fixture.manifest_path(node), kubeadms_manifest).unwrap();
+    fixture.until("the copy is refused, and kubeadm's pod is replaced", LIMIT, || {
+        is_refused() && fixture.has_stand_in(node)
+    });
+    assert!(faults::find(node, Process::Etcd).unwrap().is_empty());
+
+    node::exec(node, &[&format!("/{OPERATOR}/bin/keeper"), "release", "--local"]).unwrap();
+    fixture.power_cut_and_back();
+    fixture.assert_has_marker("before-the-copy");
+}
+
+fn roll_data_back(fixture: &Fixture, victim: &Node) {
+    let shell = |script: &str| node::exec(victim, &["sh", "-ec", script]).unwrap();
+    // The pause makes the copy consistent, so that only its age tells it from the original.
+    faults::signal(victim, Process::Etcd, Signal::Pause).unwrap();
+    shell("cp -r /var/lib/etcd/member /var/lib/copy");
+    faults::signal(victim, Process::Etcd, Signal::Resume).unwrap();
+    create_marker(fixture, "after-the-copy");
+    // The keeper must find a whole copy, as it does if kubeadm is done before etcd has stopped.
+    faults::signal(victim, Process::Keeper, Signal::Pause).unwrap();
+    shell("rm -r /var/lib/etcd/member; cp -r /var/lib/copy /var/lib/etcd/member");
+    faults::signal(victim, Process::Keeper, Signal::Resume).unwrap();
 }

@@ -137,6 +137,9 @@ fn restart_ends_only_the_named_programs_of_this_nodes_static_pods() {
     let refused = restart(&all, &["kube-controller-manager"]).unwrap_err();
     assert!(refused.contains("manager.yaml does not exist") && !refused.contains("ended "));
 
+    let said = restart("start kubelet", &["etcd"]).unwrap();
+    assert!(said.contains("none was stopped") && !said.contains("is stopped"), "{said}");
+
     let said = restart(&all, &["kube-apiserver", "kube-scheduler", "etcd"]).unwrap();
     let ended = said.lines().filter_map(|line| line.trim_end().strip_prefix("ended "));
     assert_eq!(

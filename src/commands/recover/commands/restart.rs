@@ -13,7 +13,7 @@ use etcd_operator_node::control_plane::{
 
 use crate::control_plane::{ROOT, processes_of_pod};
 use crate::error::RecoverError;
-use crate::target::Target;
+use crate::target::{Target, keeper_state};
 
 #[derive(Args)]
 pub(super) struct Restart {
@@ -43,6 +43,11 @@ pub(super) enum RestartError {
     ApiServer(#[from] ApiServerError),
     #[error("{0} does not exist; if the static pods are elsewhere, pass --static-pod-path")]
     NoManifest(PathBuf),
+    #[error(
+        "kubeadm's own pod runs etcd on this node; to restart it, move etcd.yaml out of the static \
+         pod directory, wait until etcd has exited, and move the file back"
+    )]
+    KubeadmRunsEtcd,
     #[error("{0}; run this again as root")]
     StillRunning(#[from] StillRunning),
 }
@@ -56,23 +61,35 @@ impl Restart {
             .map_err(RecoverError::file(&self.static_pod_path))?;
         for program in &self.programs {
             let name = program.name();
-            match program {
+            let running = match program {
                 Program::KubeApiserver => {
+                    // This fails if an API server responds, and its process is not found.
                     end_api_servers(Path::new(ROOT), &static_pods).await?;
+                    say!("{name} is stopped, and the kubelet starts it again.");
+                    continue;
                 }
                 Program::KubeControllerManager | Program::KubeScheduler => {
                     let manifest = static_pods.join(format!("{name}.yaml"));
                     if !manifest.exists() {
                         return Err(RestartError::NoManifest(manifest));
                     }
-                    end_processes(&processes_of_pod(name, &manifest)).await?;
+                    processes_of_pod(name, &manifest)
                 }
                 Program::Etcd => {
                     let cluster = self.target.discover()?;
-                    end_processes(&keepers(&cluster.paths().dir)).await?;
+                    let adopted = keeper_state(&cluster.paths()).and_then(|state| state.kubeadm);
+                    if adopted.is_some_and(|member| !member.holds) {
+                        return Err(RestartError::KubeadmRunsEtcd);
+                    }
+                    keepers(&cluster.paths().dir)
                 }
+            };
+            end_processes(&running).await?;
+            if running.is_empty() {
+                say!("No process of {name}'s static pod was found, so none was stopped.");
+            } else {
+                say!("{name} is stopped, and the kubelet starts it again.");
             }
-            say!("{name} is stopped, and the kubelet starts it again.");
         }
         say!("If a program has crashed before, the kubelet waits up to 5 min.");
         Ok(())

@@ -20,7 +20,6 @@ use tokio::io::AsyncRead;
 
 use super::ends::End;
 use super::fold::{Fold, FoldError};
-use super::legacy::witness::Witness;
 use super::part::Part;
 use super::segment::Segment;
 use crate::encryption::Identities;
@@ -44,6 +43,17 @@ pub struct Chain {
     pub revision: i64,
     pub(super) cut: Option<Cut>,
     pub(super) witness: Option<Box<Witness>>,
+}
+
+/// A later snapshot that shows whether etcd was restored by hand in the middle of a chain. Only
+/// segments without tails need one: see `legacy::witness`.
+#[derive(Clone, Debug)]
+pub(super) struct Witness {
+    /// The segments with which a recorder has resumed.
+    pub(super) resumptions: Vec<Segment>,
+    pub(super) snapshot: Backup,
+    /// The chain to that snapshot's revision.
+    pub(super) chain: Chain,
 }
 
 /// A finished snapshot in a temporary file, which is removed unless it is kept.

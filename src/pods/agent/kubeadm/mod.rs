@@ -19,7 +19,7 @@ use etcd_operator_api::member::{
 };
 use etcd_operator_api::relay::RelayStatus;
 use etcd_operator_client::clock;
-use etcd_operator_node::contract::{KubeadmState, Paths, State};
+use etcd_operator_node::contract::{Paths, State};
 use etcd_operator_node::kubeadm::{self, MANIFEST, Manifest, ManifestError, Member, StandIn};
 use etcd_operator_types::{KeeperReason, Timestamp};
 
@@ -226,7 +226,7 @@ impl<'a> Node<'a> {
                 tracing::info!("putting kubeadm's manifest back");
                 kubeadm::restore_original(&file, manifest, &self.paths)
             }
-            (false, false) if self.may_install_stand_in(state.kubeadm.as_ref()) => {
+            (false, false) if self.may_install_stand_in(state) => {
                 tracing::info!("replacing kubeadm's manifest with the stand-in");
                 let keeper = args.node_paths(self.cluster()).keeper();
                 let stand_in = StandIn { keeper: &keeper, probe_port: seat.probe_port };
@@ -244,8 +244,14 @@ impl<'a> Node<'a> {
     }
 
     /// Whether the keeper runs the member reliably enough for kubeadm's pod to be replaced.
-    fn may_install_stand_in(&self, keeper: Option<&KubeadmState>) -> bool {
-        let Some(keeper) = keeper.filter(|keeper| keeper.holds) else { return false };
+    fn may_install_stand_in(&self, state: &State) -> bool {
+        let Some(keeper) = state.kubeadm.as_ref().filter(|keeper| keeper.holds) else {
+            return false;
+        };
+        // After a reboot, kubeadm's pod would run the member on a log that has lost entries.
+        if state.reason() == Some(KeeperReason::LogBehind) {
+            return true;
+        }
         let is_old = |ms: u64| clock::now().since(Timestamp::from_millis(ms)) >= STAND_IN_DELAY;
         // Unlike the modification time, the change time also shows a rename.
         let changed = std::fs::metadata(manifest_path(&self.agent.args)).map(|file| file.ctime());

@@ -43,12 +43,17 @@ impl MemberDirWatch {
         self.replaced().is_some_and(|used| used.pid == pid)
     }
 
-    /// The index that a log in the place of the used one must reach, if that one is gone. etcd must
-    /// have exited, so that its log has ended.
+    /// Whether the used directory was deleted, and not moved.
+    pub fn is_deleted(&self) -> bool {
+        let metadata = self.used.as_ref().and_then(|used| used.opened.metadata().ok());
+        metadata.is_some_and(|metadata| metadata.nlink() == 0)
+    }
+
+    /// The index that a log in the place of the used one must reach, if that one is gone. Unless it
+    /// was deleted, etcd must have exited, so that its log has ended.
     pub fn required_index(&self, owner: Owner) -> Option<RequiredIndex> {
         let UsedDir { opened, .. } = self.replaced().filter(|used| used.owner == owner)?;
-        let is_deleted = opened.metadata().ok()?.nlink() == 0;
-        let index = if is_deleted {
+        let index = if self.is_deleted() {
             RequiredIndex::OF_DELETED_LOG
         } else {
             let moved_log = format!("/proc/self/fd/{}/wal", opened.as_raw_fd());

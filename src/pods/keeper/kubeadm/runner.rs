@@ -145,6 +145,10 @@ impl Kubeadm {
         let pid = running.etcd.pid();
         self.member_dir.follow(pid, running.owner);
         if let Some(reason) = self.data_mismatch(&keeper.paths, pid) {
+            // Only this process knows of the deletion, and it may not outlive etcd.
+            if self.member_dir.is_deleted() {
+                self.record_replaced_log(keeper);
+            }
             return Break(StopCause::Stop(reason));
         }
         // After an in-place upgrade the keeper may never have read the file. If it is unreadable it

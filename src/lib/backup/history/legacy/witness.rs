@@ -8,26 +8,16 @@ use std::time::Duration;
 use crate::encryption::note_of;
 use crate::error::Error;
 use crate::history::catalog::Catalog;
-use crate::history::chain::Chain;
+use crate::history::chain::{Chain, Witness};
 use crate::history::fold::FoldError;
-use crate::history::segment::{Reader, Segment};
+use crate::history::segment::Reader;
 use crate::history::tag::tag_of;
 use crate::history::timeline::reached;
 use crate::space::DiskReserve;
-use crate::store::{Backup, Store};
+use crate::store::Store;
 
 /// A snapshot that a restarted recorder has asked for is expected within this time.
 const SNAPSHOT_AFTER_RESTART: Duration = Duration::from_secs(300);
-
-/// A later snapshot that shows whether etcd was restored by hand in the middle of a chain.
-#[derive(Clone, Debug)]
-pub(in crate::history) struct Witness {
-    /// The segments with which a recorder has resumed.
-    resumptions: Vec<Segment>,
-    snapshot: Backup,
-    /// The chain to that snapshot's revision.
-    chain: Chain,
-}
 
 impl Catalog {
     /// The first snapshot after the last point at which a recorder has resumed within a chain.

@@ -126,7 +126,9 @@ fn a_skipped_release_holds_the_keeper_and_the_relays_until_it_is_allowed() {
             "relay": {"endpoint": "https://127.0.0.1:22479", "healthy": true, "binary": "old"},
         });
         let member = seated("etcd:v3.6.16", status);
-        let (mut view, state) = (view(vec![testing::node("cp1", &["10.0.0.7"])]), state());
+        let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+        let node = serde_json::from_value(json!({"metadata": {"name": "cp1"}, "status": ready}));
+        let (mut view, state) = (view(vec![node.unwrap()]), state());
         view.members.push(member.clone());
         let annotation = etcd_operator_types::names::OVERRULE;
         view.cluster.annotations_mut().insert(annotation.into(), overruled.into());
