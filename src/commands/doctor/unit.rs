@@ -5,11 +5,9 @@
 //! `Environment=ARGS=--name=%H` and `ExecStart=/usr/bin/etcd $ARGS` give `--name=cp1`.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use etcd_operator_node::systemd::{DIRECTORIES, drop_ins};
-use etcd_operator_types::text;
-use shlex::Shlex;
+use etcd_operator_node::systemd::{DIRECTORIES, assignments, drop_ins, read_text, words};
 
 /// What a service starts.
 #[derive(Debug, Default)]
@@ -38,10 +36,6 @@ pub(crate) fn read(name: &str, path: &dyn Fn(&str) -> PathBuf) -> Option<Service
     };
     let text = specifiers(&texts.join("\n"), name, &host);
     Some(Service { file, ..parse(&text, &|file| read_text(&path(file))) })
-}
-
-fn read_text(file: &Path) -> Option<String> {
-    Some(text::decode(&std::fs::read(file).ok()?).into_owned())
 }
 
 /// Replaces the specifiers that etcd's units use. `%%` is a literal percent sign.
@@ -112,16 +106,6 @@ fn etcd_arguments(command: &str, environment: &BTreeMap<String, String>) -> Vec<
     words.into_iter().skip(program.unwrap_or(0) + 1).collect()
 }
 
-/// The `name=value` lines. Comments go first, because one may stand between continued lines.
-fn assignments(text: &str) -> Vec<(String, String)> {
-    let lines = text.lines().map(str::trim);
-    let text = Vec::from_iter(lines.filter(|line| !line.starts_with(['#', ';']))).join("\n");
-    let pair = |line: &str| {
-        line.split_once('=').map(|(name, value)| (name.trim().into(), value.trim().into()))
-    };
-    text.replace("\\\n", " ").lines().filter_map(pair).collect()
-}
-
 /// `$NAME` alone stands for any number of words, and `${NAME}` for a part of one.
 fn expand(command: &str, environment: &BTreeMap<String, String>) -> Vec<String> {
     let mut expanded = Vec::new();
@@ -136,11 +120,6 @@ fn expand(command: &str, environment: &BTreeMap<String, String>) -> Vec<String> 
         expanded.push(word);
     }
     expanded
-}
-
-/// Splits at white space outside of quotes, and removes the quotes and backslashes.
-fn words(text: &str) -> Vec<String> {
-    Shlex::new(text).collect()
 }
 
 #[cfg(test)]

@@ -145,6 +145,7 @@ fn sections(file: &str) -> BTreeMap<String, Section> {
                 .split(']')
                 .next()
                 .unwrap_or_default()
+                .replace(['"', '\''], "")
                 .split_whitespace()
                 .collect::<Vec<_>>()
                 .join(" ");
@@ -233,6 +234,7 @@ mod tests {
              endpoint_url = c"
         );
         assert_eq!(read(&services).1, "https://b");
+        assert_eq!(read(&services.replace("[services x]", "[services \"x\"]")).1, "https://b");
         assert_eq!(read(&format!("{nested}\nignore_configured_endpoint_urls = true")).1, "");
     }
 

@@ -34,14 +34,36 @@ pub enum YamlError {
     Syntax(String),
 }
 
-/// Reads all documents of a configuration file that a user has named.
+/// A configuration file that a user has named.
+pub struct ConfigFile {
+    /// Its documents.
+    pub documents: Vec<Value>,
+    /// Names the first key that is repeated, and so loses its earlier value.
+    pub warning: Option<String>,
+}
+
+/// Reads a configuration file that a user has named.
 ///
 /// # Errors
 /// When it cannot be read, is too large, or is neither JSON nor YAML.
-pub fn read_config(path: &Path) -> Result<Vec<Value>, YamlError> {
+pub fn read_config(path: &Path) -> Result<ConfigFile, YamlError> {
     let mut bytes = Vec::new();
     File::open(path)?.take(LARGEST_CONFIG as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > LARGEST_CONFIG { Err(YamlError::TooLarge) } else { decode_all(&bytes) }
+    if bytes.len() > LARGEST_CONFIG {
+        return Err(YamlError::TooLarge);
+    }
+    let documents = decode_all(&bytes)?;
+    let strict = parse(&text::decode(&bytes), usize::MAX, DuplicateKeyPolicy::Error);
+    let warning = strict.err().and_then(|error| match error.without_snippet() {
+        ParseError::DuplicateMappingKey { key, location } => Some(format!(
+            "line {} of {} repeats the key {}, so only its last value counts",
+            location.line(),
+            path.display(),
+            key.as_deref().unwrap_or_default()
+        )),
+        _ => None,
+    });
+    Ok(ConfigFile { documents, warning })
 }
 
 /// Decodes the first document, whatever follows it. An empty file is null.
@@ -68,7 +90,7 @@ fn decode_up_to(count: usize, bytes: &[u8]) -> Result<Vec<Value>, YamlError> {
     }
     let mut text = String::from(text);
     for _ in 0..MOST_QUOTED_HASHES {
-        match parse(&text, count) {
+        match parse(&text, count, DuplicateKeyPolicy::LastWins) {
             Ok(documents) => return Ok(documents),
             Err(error) => {
                 text = with_quoted_hash(&text, &error)
@@ -79,9 +101,13 @@ fn decode_up_to(count: usize, bytes: &[u8]) -> Result<Vec<Value>, YamlError> {
     Err(YamlError::Syntax("it has many values such as 12e4567; put them in quotes".into()))
 }
 
-fn parse(text: &str, count: usize) -> Result<Vec<Value>, ParseError> {
+fn parse(
+    text: &str,
+    count: usize,
+    repeated_keys: DuplicateKeyPolicy,
+) -> Result<Vec<Value>, ParseError> {
     let options = serde_saphyr::options! {
-        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        duplicate_keys: repeated_keys,
         legacy_octal_numbers: true,
         // Otherwise the parser refuses a long run of comment lines in some places.
         emit_comments: false,

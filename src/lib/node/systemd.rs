@@ -1,7 +1,10 @@
-//! Where systemd finds the files of a service (`systemd.unit`).
+//! Where systemd finds the files of a service, and how it reads them (`systemd.unit`).
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+use etcd_operator_types::text;
+use shlex::Shlex;
 
 use crate::control_plane::children;
 
@@ -27,4 +30,24 @@ pub fn drop_ins(service: &str, local_path: impl Fn(&str) -> PathBuf) -> Vec<Stri
         }
     }
     by_name.into_values().collect()
+}
+
+/// The content of a unit or of an environment file, if it can be read.
+pub fn read_text(file: &Path) -> Option<String> {
+    Some(text::decode(&std::fs::read(file).ok()?).into_owned())
+}
+
+/// The `name=value` lines. Comments go first, because one may stand between continued lines.
+pub fn assignments(text: &str) -> Vec<(String, String)> {
+    let lines = text.lines().map(str::trim);
+    let text = Vec::from_iter(lines.filter(|line| !line.starts_with(['#', ';']))).join("\n");
+    let pair = |line: &str| {
+        line.split_once('=').map(|(name, value)| (name.trim().into(), value.trim().into()))
+    };
+    text.replace("\\\n", " ").lines().filter_map(pair).collect()
+}
+
+/// Splits at white space outside of quotes, and removes the quotes and backslashes.
+pub fn words(text: &str) -> Vec<String> {
+    Shlex::new(text).collect()
 }

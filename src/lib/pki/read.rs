@@ -182,7 +182,8 @@ fn blocks(bytes: &[u8]) -> Result<Vec<Pem>, CaError> {
     let blocks: Result<_, _> = pem_file::every_block(bytes).into_iter().collect();
     blocks.map_err(|error| match error {
         PemError::MalformedFraming => CaError::Damaged("a block has no END line".into()),
-        other => CaError::Damaged(other.to_string()),
+        // The library's messages quote the block, which may be a private key.
+        _ => CaError::Damaged("a block has an invalid line; copy the file again".into()),
     })
 }
 

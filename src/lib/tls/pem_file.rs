@@ -30,7 +30,14 @@ pub fn every_block(file: &[u8]) -> Vec<Result<Pem, PemError>> {
 /// and silently drop a last one without an END line.
 fn parse_at(start: &str, file: &[u8]) -> Vec<Result<Pem, PemError>> {
     let text = format!("\n{}", text::decode(file));
-    text.split(start).skip(1).map(|rest| pem::parse(format!("{BEGIN}{rest}"))).collect()
+    text.split(start).skip(1).map(parse_block).collect()
+}
+
+/// Go skips empty lines in a block, and the library takes all that precedes one for headers.
+fn parse_block(after_begin: &str) -> Result<Pem, PemError> {
+    let has_headers = after_begin.lines().nth(1).is_some_and(|line| line.contains(':'));
+    let lines = after_begin.lines().filter(|line| has_headers || !line.trim().is_empty());
+    pem::parse(format!("{BEGIN}{}\n", Vec::from_iter(lines).join("\n")))
 }
 
 /// One block, with LF line ends.
@@ -48,6 +55,11 @@ mod tests {
         let [one, two] = [[1], [2]].map(|der| encode("CERTIFICATE", &der));
         for (file, read_by_go, intact) in [
             (format!("\u{feff}{one}Bag Attributes\r\n{two}"), vec![1, 2], [true, true]),
+            (
+                one.replace('\n', "\r\n\r\n") + &two.replace("-----END", "\n-----END"),
+                vec![1, 2],
+                [true, true],
+            ),
             (format!("  {one}{two}"), vec![2], [true, true]),
             (format!("{BEGIN}CERTIFICATE-----\nAQ==\n{two}"), vec![2], [false, true]),
         ] {

@@ -223,3 +223,12 @@ fn a_flag_of_kubeadm_that_boot_does_not_take_is_refused_with_its_right_place() {
         disk.changes_nothing(flags, 2, place);
     }
 }
+
+/// kubeadm's own warning cannot come, because kubeadm reads only the copy.
+#[test]
+fn a_repeated_key_is_named() {
+    let disk = Disk::new();
+    let config = document("Cluster", "apiServer: {certSANs: [a]}\napiServer: {}");
+    let file = disk.write("own.yaml", &config);
+    disk.boot(&[ADDRESS, "--config", &file], 0, "repeats the key apiServer");
+}

@@ -145,6 +145,18 @@ fn the_default_etcd_follows_the_version_of_kubernetes_or_else_that_of_kubeadm() 
 }
 
 #[test]
+fn a_damaged_key_is_not_quoted() {
+    let disk = Disk::new();
+    let (cert, key) = Ca::generate("own", clock::now()).unwrap();
+    let secret = key.lines().nth(1).unwrap();
+    let damaged = key.replace(secret, &format!("Comment: pasted\n{secret}\n"));
+    let [cert, key] =
+        [("ca.crt", &cert), ("ca.key", &damaged)].map(|(it, pem)| disk.write(it, pem));
+    let refusal = disk.boot(&[ADDRESS, "--ca-cert", &cert, "--ca-key", &key], 2, "is damaged");
+    assert!(!refusal.contains(secret), "{refusal}");
+}
+
+#[test]
 fn it_ends_with_the_next_commands_ready_to_paste() {
     let printed =
         Disk::new().boot(&[ADDRESS, "--control-plane-endpoint=api.test", "--cluster=prod"], 0, "");

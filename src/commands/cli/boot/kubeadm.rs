@@ -3,7 +3,8 @@
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use etcd_operator_etcd::yaml;
+use etcd_operator_command::output::errln;
+use etcd_operator_etcd::yaml::{self, ConfigFile};
 use etcd_operator_node::boot;
 use etcd_operator_node::kubeadm::documents::{ADDRESS, CLUSTER, INIT, NODE_NAME, of_kind};
 use etcd_operator_types::json::{items, set, text};
@@ -360,7 +361,11 @@ fn add_flag(document: &mut Value, pointer: &str, name: &str, value: &str) {
 
 fn read_file(file: &Path) -> Result<Vec<Value>> {
     let invalid = |why: String| BootError::Usage(format!("--config {}: {why}", file.display()));
-    let documents = yaml::read_config(file).map_err(|error| invalid(error.to_string()))?;
+    let ConfigFile { documents, warning } =
+        yaml::read_config(file).map_err(|error| invalid(error.to_string()))?;
+    if let Some(warning) = warning {
+        errln!("Warning: {warning}");
+    }
     if documents.iter().any(|document| {
         text(document, "/kind").is_empty() || text(document, "/apiVersion").is_empty()
     }) {

@@ -1,6 +1,7 @@
 //! The address that the kubelet reports for its Node. A member gets its certificates for that
 //! address, and listens there.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{IpAddr, ToSocketAddrs as _};
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use std::process::Command;
 
 use etcd_operator_agent::AgentArgs;
 use etcd_operator_node::host::has_address;
-use etcd_operator_node::systemd::drop_ins;
+use etcd_operator_node::systemd::{DIRECTORIES, assignments, drop_ins, read_text, words};
 
 /// The environment files override the service's drop-ins.
 const DEBIAN_ENVIRONMENT: &str = "/etc/default/kubelet";
@@ -25,7 +26,7 @@ pub(super) struct Settings {
     environment_file: &'static str,
 }
 
-/// A line that is no comment.
+/// An assignment, as `NAME=VALUE`.
 struct Line {
     /// The path on the node.
     file: PathBuf,
@@ -35,16 +36,28 @@ struct Line {
 impl Settings {
     /// The settings of the kubelet's service.
     pub(super) fn of_service(node: &AgentArgs) -> Self {
-        let mut files = drop_ins("kubelet", |path| node.local_path(Path::new(path)));
-        files.extend([DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].map(String::from));
-        let lines = Vec::from_iter(files.iter().flat_map(|file| read_lines(node, Path::new(file))));
+        let local_path = |path: &str| node.local_path(Path::new(path));
+        let mut units = DIRECTORIES.map(|dir| format!("{dir}/kubelet.service")).into_iter();
+        let unit = units.find(|file| local_path(file).exists());
+        let units = unit.into_iter().chain(drop_ins("kubelet", local_path));
+        let mut lines = Vec::from_iter(units.flat_map(|file| read_lines(node, Path::new(&file))));
 
-        // The drop-in of kubeadm's package names the environment file that the service reads.
-        let is_named = |file: &&str| lines.iter().any(|line| line.text.contains(*file));
-        let exists = |file: &&str| node.local_path(Path::new(file)).exists();
-        let candidates = || [DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT].into_iter();
-        let found = candidates().find(is_named).or_else(|| candidates().find(exists));
-        Self { environment_file: found.unwrap_or(DEBIAN_ENVIRONMENT), lines }
+        let named = lines.iter().filter_map(|line| line.text.strip_prefix("EnvironmentFile="));
+        let mut files = Vec::from_iter(named.map(|file| file.trim_start_matches('-').to_owned()));
+        let usual = [DEBIAN_ENVIRONMENT, RPM_ENVIRONMENT];
+        if files.is_empty() {
+            // kubeadm's package, whose drop-in names one of these, may not be installed yet.
+            files
+                .extend(usual.into_iter().filter(|file| local_path(file).exists()).map(From::from));
+        }
+        files.retain(|file| file != KUBEADM_FLAGS);
+        lines.extend(files.iter().flat_map(|file| read_lines(node, Path::new(file))));
+
+        let environment_file = usual.into_iter().find(|file| files.iter().any(|it| it == file));
+        Self {
+            lines: without_overridden(lines),
+            environment_file: environment_file.unwrap_or(DEBIAN_ENVIRONMENT),
+        }
     }
 
     /// Like [`Self::of_service`], with the flags from a `kubeadm join` that has already run.
@@ -93,10 +106,23 @@ impl Settings {
     }
 }
 
+/// Each variable of `Environment=` gets a line of its own.
 fn read_lines(node: &AgentArgs, file: &Path) -> Vec<Line> {
-    let content = fs::read_to_string(node.local_path(file)).unwrap_or_default();
-    let lines = content.lines().filter(|text| !text.trim_start().starts_with(['#', ';']));
-    lines.map(|text| Line { file: file.to_owned(), text: text.to_owned() }).collect()
+    let content = read_text(&node.local_path(file)).unwrap_or_default();
+    let texts = assignments(&content).into_iter().flat_map(|(name, value)| match name.as_str() {
+        "Environment" => words(&value),
+        _ => vec![format!("{name}={value}")],
+    });
+    texts.map(|text| Line { file: file.to_owned(), text }).collect()
+}
+
+/// Keeps the last assignment to each name, even if that is empty.
+fn without_overridden(mut lines: Vec<Line>) -> Vec<Line> {
+    let mut names = BTreeSet::new();
+    lines.reverse();
+    lines.retain(|line| names.insert(line.text.split('=').next().map(str::to_owned)));
+    lines.reverse();
+    lines
 }
 
 /// The address that a kubelet without `--node-ip` chooses on this machine, or `None` if that is not
@@ -193,6 +219,24 @@ mod tests {
             assert!(shell.args(["-c", &command]).current_dir(&root).status().unwrap().success());
             let changed = Settings::with_those_of_kubeadm(&node);
             assert_eq!(changed.node_ips(), Some(vec![WANTED.into()]), "{files:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_flag_that_systemd_passes_to_the_kubelet_counts() {
+        let packaged = (PACKAGED_DROP_IN, "EnvironmentFile=-/etc/default/kubelet");
+        let flag = "KUBELET_EXTRA_ARGS=--node-ip=192.0.2.7";
+        let in_drop_in = format!("Environment=\"{flag}\"");
+        let continued = "KUBELET_EXTRA_ARGS=\"--node-ip \\\n  192.0.2.7\"";
+        for (files, counts) in [
+            (&[(OWN_DROP_IN, in_drop_in.as_str()), (DEBIAN_ENVIRONMENT, EXTRA_ARGS)][..], false),
+            (&[(RPM_ENVIRONMENT, flag)], false),
+            (&[(OWN_DROP_IN, "EnvironmentFile=/etc/own.env"), ("/etc/own.env", flag)], true),
+            (&[(DEBIAN_ENVIRONMENT, continued)], true),
+        ] {
+            let (_root, node) = node_with(&[&[packaged], files].concat());
+            let expected = counts.then(|| vec![WANTED.into()]);
+            assert_eq!(Settings::of_service(&node).node_ips(), expected, "{files:?}");
         }
     }
 

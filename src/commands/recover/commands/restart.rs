@@ -13,6 +13,7 @@ use etcd_operator_node::control_plane::{
 
 use crate::control_plane::{ROOT, processes_of_pod};
 use crate::error::RecoverError;
+use crate::mode::keeper_runs_member;
 use crate::target::{Target, keeper_state};
 
 #[derive(Args)]
@@ -77,8 +78,8 @@ impl Restart {
                 }
                 Program::Etcd => {
                     let cluster = self.target.discover()?;
-                    let adopted = keeper_state(&cluster.paths()).and_then(|state| state.kubeadm);
-                    if adopted.is_some_and(|member| !member.holds) {
+                    let state = keeper_state(&cluster.paths());
+                    if !state.as_ref().is_none_or(keeper_runs_member) {
                         return Err(RestartError::KubeadmRunsEtcd);
                     }
                     keepers(&cluster.paths().dir)

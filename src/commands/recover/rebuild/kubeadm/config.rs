@@ -4,7 +4,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
-use etcd_operator_etcd::yaml::{decode_all, read_config};
+use etcd_operator_command::output::errln;
+use etcd_operator_etcd::yaml::{ConfigFile, decode_all, read_config};
 use etcd_operator_node::host::has_address;
 pub(super) use etcd_operator_node::kubeadm::documents::{ADDRESS, NODE_NAME};
 use etcd_operator_node::kubeadm::documents::{CLUSTER, INIT, of_kind};
@@ -149,7 +150,11 @@ fn named_values(flags: &mut Value) -> Vec<(String, &mut Value)> {
 fn given_documents(args: &RebuildArgs) -> Result<Vec<Value>> {
     let Some(file) = &args.config else { return Ok(Vec::new()) };
     let invalid = |why: String| RebuildError::Usage(format!("--config {}: {why}", file.display()));
-    let given = read_config(file).map_err(|error| invalid(error.to_string()))?;
+    let ConfigFile { documents: given, warning } =
+        read_config(file).map_err(|error| invalid(error.to_string()))?;
+    if let Some(warning) = warning {
+        errln!("Warning: {warning}");
+    }
     if of_kind(&given, INIT).or_else(|| of_kind(&given, CLUSTER)).is_none() {
         return Err(invalid(format!("it has no {INIT}; see `kubeadm config print init-defaults`")));
     }
