@@ -17,10 +17,7 @@ const ACCEPTED_BY_ETCDS_GO: &str = "IPv4-mapped IPv6 address";
 
 /// The chain starts with the root, and the host is empty for a client.
 fn accepts(host: &str, chain: &[&str]) -> bool {
-    let decode = |hex: &&str| {
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        CertificateDer::from(Vec::from_iter((0..hex.len()).step_by(2).map(byte)))
-    };
+    let decode = |text: &&str| CertificateDer::from(hex::decode(text).unwrap());
     let mut chain = Vec::from_iter(chain.iter().map(decode));
     let (roots, leaf) = (Roots(vec![chain.remove(0)]), chain.pop().unwrap());
     let usage = if host.is_empty() { Usage::Client } else { Usage::Server };

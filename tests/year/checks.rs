@@ -7,6 +7,8 @@ use etcd_operator_backup::history::{Catalog, Moment, TimeZone, extract};
 use etcd_operator_backup::{DiskReserve, Error, Store};
 use etcd_operator_etcd::db::{Db, DbError};
 use etcd_operator_types::Timestamp;
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 
 use crate::Random;
 use crate::clock::{self, Ms, SECOND};
@@ -99,7 +101,5 @@ pub fn reaches_back_to(report: &Recording, etcd: &Etcd, time: Ms) -> bool {
 
 /// The resident memory of this process in MiB.
 pub fn resident_mib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
-    line.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10
+    Status::from_file("/proc/self/status").unwrap().vmrss.unwrap() >> 10
 }

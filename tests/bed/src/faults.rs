@@ -6,6 +6,9 @@ use std::fs;
 use std::process::{Child, Command};
 use std::time::Duration;
 
+use procfs_core::FromRead as _;
+use procfs_core::process::Stat;
+
 use crate::cmd::{run, succeeds};
 use crate::error::{Error, Result};
 use crate::family::Network;
@@ -269,12 +272,8 @@ pub fn find(node: &Node, process: Process) -> Result<Vec<i32>> {
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else {
             continue;
         };
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-        let parent = status
-            .lines()
-            .find_map(|l| l.strip_prefix("PPid:"))
-            .and_then(|p| p.trim().parse::<i32>().ok());
-        parents.extend(parent.map(|parent| (pid, parent)));
+        let stat = Stat::from_file(entry.path().join("stat"));
+        parents.extend(stat.ok().map(|stat| (pid, stat.ppid)));
     }
     let of_node = |pid: i32| {
         let mut above = Some(pid);

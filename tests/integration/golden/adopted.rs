@@ -69,8 +69,7 @@ fn receipts_keep_their_keys_and_values() {
         let request = SlotKeys::new(node, set).read(index.parse().unwrap());
         assert_eq!(frame::decode::<Range>(&request).unwrap().key, key);
 
-        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
-        let value: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        let value = hex::decode(hex).unwrap();
         let kvs = vec![KeyValue { value: value.into(), ..KeyValue::default() }];
         let id = AttemptId(u128::from_str_radix(&hex[2..], 16).unwrap());
         let found = stored(&RangeResponse { kvs, ..RangeResponse::default() });

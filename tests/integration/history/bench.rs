@@ -5,6 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etcd_client::{Txn, TxnOp};
+use procfs_core::FromRead as _;
+use procfs_core::process::Status;
 
 use super::harness::{History, Writes};
 use crate::doctor::harness::{Cluster, Member, WITH_SYNCS};
@@ -39,9 +41,7 @@ impl Recorder {
 
 /// The most memory that a process has used so far, or `None` once it has exited.
 fn peak_mib(process: &Child) -> Option<u64> {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", process.id())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"))?;
-    Some(line.trim_end_matches("kB").trim().parse::<u64>().unwrap() >> 10)
+    Some(Status::from_file(format!("/proc/{}/status", process.id())).unwrap().vmhwm? >> 10)
 }
 
 impl Drop for Recorder {

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use etcd_operator_node::contract::{RecoveryStep, Source};
 use etcd_operator_types::KeeperPhase;
 
@@ -33,24 +34,10 @@ fn mark(bed: &Bed, node: &Node) -> Option<u64> {
     let key = format!("etcd-operator/marks/{}", node.order.etcd.peer_url);
     let read = bed.etcdctl(&bed.boot().url, &["get", &key, "--print-value-only=false"]);
     let value = read["kvs"].as_array()?.first()?["value"].as_str()?.to_owned();
-    let json: serde_json::Value = serde_json::from_slice(&decode(&value)).unwrap();
+    let json: serde_json::Value =
+        serde_json::from_slice(&BASE64_STANDARD.decode(value).unwrap()).unwrap();
     assert_eq!(json["member"], node.member_id());
     json["index"].as_u64()
-}
-
-fn decode(base64: &str) -> Vec<u8> {
-    let digit = |c: u8| {
-        b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/"
-            .iter()
-            .position(|d| *d == c)
-    };
-    let bits: Vec<u32> =
-        base64.bytes().filter_map(digit).map(|d| u32::try_from(d).unwrap()).collect();
-    let bytes = bits.chunks(4).flat_map(|chunk| {
-        let word = chunk.iter().fold(0, |word, digit| word << 6 | digit) << (6 * (4 - chunk.len()));
-        word.to_be_bytes()[1..chunk.len()].to_vec()
-    });
-    bytes.collect()
 }
 
 /// Writes until the node's mark is beyond its current applied index.

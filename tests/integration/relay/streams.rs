@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use etcd_client::{GetOptions, WatchOptions};
+use procfs_core::FromRead as _;
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
@@ -123,11 +124,8 @@ async fn memory_does_not_grow_with_lists_and_a_stalled_reader_blocks_nobody() {
     }
     let peak_kib = || -> usize {
         let status =
-            std::fs::read_to_string(format!("/proc/{}/status", relay.workers()[0])).unwrap();
-        status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse().ok())
-            .unwrap()
+            procfs_core::process::Status::from_file(format!("/proc/{}/status", relay.workers()[0]));
+        status.unwrap().vmhwm.unwrap().try_into().unwrap()
     };
     let etcd = client(&bed, &relay.url()).await;
     etcd.clone().get("/big/0", None).await.unwrap();

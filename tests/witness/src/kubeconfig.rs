@@ -2,6 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde::Deserialize;
 
 use crate::error::{WitnessError, read};
@@ -84,7 +85,9 @@ impl Access {
                    what: &str|
          -> Result<Option<Vec<u8>>, WitnessError> {
             match (data, file) {
-                (Some(data), _) => base64(data)
+                (Some(data), _) => BASE64_STANDARD
+                    .decode(data)
+                    .ok()
                     .map(Some)
                     .ok_or_else(|| invalid(format!("{what}-data is not base64"))),
                 (None, Some(file)) => {
@@ -120,37 +123,4 @@ impl Access {
 
 fn find<'a, T>(list: &'a [Named<T>], name: &str) -> Option<&'a T> {
     list.iter().find(|item| item.name == name).map(|item| &item.value)
-}
-
-/// Decodes base64 with the standard alphabet.
-fn base64(text: &str) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut bits, mut bit_count) = (0_u32, 0_u32);
-    for byte in text.bytes().filter(|byte| !byte.is_ascii_whitespace() && *byte != b'=') {
-        let six = match byte {
-            b'A'..=b'Z' => byte - b'A',
-            b'a'..=b'z' => byte - b'a' + 26,
-            b'0'..=b'9' => byte - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        };
-        bits = bits << 6 | u32::from(six);
-        bit_count += 6;
-        if bit_count >= 8 {
-            bit_count -= 8;
-            out.push(u8::try_from(bits >> bit_count & 0xff).ok()?);
-        }
-    }
-    Some(out)
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn base64_is_decoded_with_and_without_padding() {
-        assert_eq!(super::base64("aGVsbG8=").as_deref(), Some(b"hello".as_slice()));
-        assert_eq!(super::base64("aGVs\nbG8h").as_deref(), Some(b"hello!".as_slice()));
-        assert_eq!(super::base64("a*"), None);
-    }
 }

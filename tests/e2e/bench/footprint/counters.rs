@@ -12,6 +12,8 @@ use std::{fmt, fs};
 
 use etcd_operator_bed::layout::Node;
 use etcd_operator_bed::node::init_pid;
+use procfs_core::FromRead as _;
+use procfs_core::process::{Stat, Status};
 
 /// The first arguments of the operator's processes, whose binary has several names.
 const SUBCOMMANDS: [&str; 6] = ["agent", "controller", "guard", "keeper", "relay", "stand-in"];
@@ -123,9 +125,7 @@ pub fn peak_memory(nodes: &[Node], work: impl FnOnce()) -> BTreeMap<String, u64>
 }
 
 fn peak_mebibytes(pid: i32) -> Option<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kibibytes = status.split_once("VmHWM:")?.1.split_whitespace().next()?;
-    Some(kibibytes.parse::<u64>().ok()? / 1024)
+    Some(Status::from_file(format!("/proc/{pid}/status")).ok()?.vmhwm? / 1024)
 }
 
 #[derive(Clone, Copy)]
@@ -137,12 +137,8 @@ struct Process {
 
 impl Process {
     fn read(pid: i32) -> Option<Self> {
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // The fields are counted from the end of the name, which may contain spaces.
-        let fields: Vec<&str> = stat.rsplit_once(')')?.1.split_whitespace().collect();
-        let user: f64 = fields[11].parse().ok()?;
-        let system: f64 = fields[12].parse().ok()?;
-        Some(Self { parent: fields[1].parse().ok()?, ticks: user + system })
+        let stat = Stat::from_file(format!("/proc/{pid}/stat")).ok()?;
+        Some(Self { parent: stat.ppid, ticks: (stat.utime + stat.stime) as f64 })
     }
 }
 

@@ -116,8 +116,6 @@ fn start_members(bed: &Bed, size: usize) -> Vec<Member> {
 
 /// `/proc/PID/stat` counts in ticks of 10 ms, and includes the threads that have ended.
 fn cpu_milliseconds(pid: u32) -> f64 {
-    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap();
-    // The fields are counted from the end of the name, which may contain spaces.
-    let fields = stat.rsplit_once(')').unwrap().1.split_whitespace();
-    10.0 * fields.skip(11).take(2).map(|ticks| ticks.parse::<f64>().unwrap()).sum::<f64>()
+    let stat = etcd_operator_node::proc::stat(format!("/proc/{pid}").as_ref()).unwrap();
+    10.0 * (stat.utime + stat.stime) as f64
 }
