@@ -4,6 +4,7 @@
 //! references of its dependents, and the `claimRef` of a claim's volume. The result is compared with
 //! the past, because admission or a controller may have changed it.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 
 use etcd_operator_client::retry::ApiFailure;
@@ -11,10 +12,13 @@ use etcd_operator_command::output::say;
 use etcd_operator_types::json::{items, remove, set, text};
 use etcd_operator_undo::object::{JOB, is_deleted_with_claim, is_terminating, owners};
 use etcd_operator_undo::{Object, Resource};
+use futures::{StreamExt as _, stream};
 use http::StatusCode;
 use kube::Client;
 use serde_json::{Value, json};
+use tokio::sync::OnceCell;
 
+use super::CONCURRENT_WRITES;
 use super::plan::{Action, Step, difference};
 use crate::past::resources::{
     MANAGER, create, describe, discover, get, has_code, merge, unless_changed,
@@ -67,20 +71,27 @@ pub(super) enum SetOwners {
     Later,
 }
 
+/// Brings back several objects at the same time.
 pub(super) struct Creator<'a> {
     client: &'a Client,
     /// The steps by the UIDs that their objects had.
     steps: HashMap<&'a str, &'a Step>,
+    /// The live resources, once an owner outside of the plan was looked up.
+    resources: OnceCell<Vec<Resource>>,
+    /// Repeats the flag `--from` in the commands that are printed.
+    from_flag: &'a str,
+    progress: RefCell<Progress<'a>>,
+}
+
+/// What the attempts have done so far.
+#[derive(Default)]
+struct Progress<'a> {
     /// For each owner that was found, its UID in the past and now.
     owners: HashMap<String, String>,
-    /// The live resources, once an owner outside of the plan was looked up.
-    resources: Option<Vec<Resource>>,
     /// The objects that do not refer to their new owners yet.
     without_owners: Vec<&'a Object>,
     /// The former UIDs of the objects whose creation has failed, but may have taken effect.
     uncertain: HashSet<&'a str>,
-    /// Repeats the flag `--from` in the commands that are printed.
-    from_flag: &'a str,
     outcome: Outcome,
 }
 
@@ -89,24 +100,21 @@ impl<'a> Creator<'a> {
         Self {
             client,
             steps: plan.iter().map(|step| (step.object.uid(), step)).collect(),
-            owners: HashMap::new(),
-            resources: None,
-            without_owners: Vec::new(),
-            uncertain: HashSet::new(),
+            resources: OnceCell::new(),
             from_flag,
-            outcome: Outcome::default(),
+            progress: RefCell::default(),
         }
     }
 
     /// Brings one object back. After a failure it can be called again.
     pub(super) async fn restore(
-        &mut self,
+        &self,
         step: &'a Step,
         set_owners: SetOwners,
     ) -> Result<(), Failure> {
         let object = &step.object;
         // This comes first, because the volume of a claim that was created may be bound already.
-        if self.uncertain.contains(object.uid())
+        if self.is_uncertain(object)
             && let Some(live) = self.get_surviving(&object.path()).await?
             && self.is_own(object, &live)
         {
@@ -115,8 +123,8 @@ impl<'a> Creator<'a> {
             return Ok(());
         }
         if step.action == Action::Adopt && self.get_surviving(&object.path()).await?.is_some() {
-            self.without_owners.push(object);
-            self.outcome.created += 1;
+            self.progress.borrow_mut().without_owners.push(object);
+            self.progress.borrow_mut().outcome.created += 1;
             return Ok(());
         }
         let mut new = object.to_create();
@@ -132,26 +140,33 @@ impl<'a> Creator<'a> {
     }
 
     /// Remembers the new UID for the object's dependents, and reports a difference from the past.
-    fn record(&mut self, object: &Object, live: Value) {
-        self.owners.insert(object.uid().into(), text(&live, "/metadata/uid").into());
+    fn record(&self, object: &Object, live: Value) {
+        self.progress
+            .borrow_mut()
+            .owners
+            .insert(object.uid().into(), text(&live, "/metadata/uid").into());
         if let Some(how) = difference(object, live, self.from_flag) {
             say!("{object}: it differs: {how}");
-            self.outcome.differing += 1;
+            self.progress.borrow_mut().outcome.differing += 1;
         }
     }
 
     /// The last step: sets the owner references that were left for later.
-    pub(super) async fn set_remaining_owners(mut self) -> Outcome {
-        for object in std::mem::take(&mut self.without_owners) {
-            if let Err(error) = self.patch_owners(object).await {
-                say!("{object}: created, but without its owners: {error}");
-                self.outcome.differing += 1;
-            }
-        }
-        self.outcome
+    pub(super) async fn set_remaining_owners(self) -> Outcome {
+        let objects = std::mem::take(&mut self.progress.borrow_mut().without_owners);
+        let patches = stream::iter(objects).map(|object| self.set_owners(object));
+        patches.buffer_unordered(CONCURRENT_WRITES).collect::<()>().await;
+        self.progress.into_inner().outcome
     }
 
-    async fn patch_owners(&mut self, object: &Object) -> Result<(), Failure> {
+    async fn set_owners(&self, object: &Object) {
+        if let Err(error) = self.patch_owners(object).await {
+            say!("{object}: created, but without its owners: {error}");
+            self.progress.borrow_mut().outcome.differing += 1;
+        }
+    }
+
+    async fn patch_owners(&self, object: &Object) -> Result<(), Failure> {
         let references = self.live_owners(object).await?;
         let patch = json!({"metadata": {"ownerReferences": references}});
         merge(self.client, &object.path(), &patch).await?;
@@ -189,14 +204,14 @@ impl<'a> Creator<'a> {
 
     /// Returns the live object, which a controller may have created first.
     async fn create_or_find(
-        &mut self,
+        &self,
         object: &'a Object,
         mut new: Value,
         set_owners: SetOwners,
     ) -> kube::Result<Value> {
         let result = self.create(object, &mut new).await;
         if result.as_ref().is_err_and(|error| ApiFailure::of(error).may_have_taken_effect()) {
-            self.uncertain.insert(object.uid());
+            self.progress.borrow_mut().uncertain.insert(object.uid());
             // Look at once, because no round follows one in which nothing has come back.
             if let Ok(Some(live)) = self.get_surviving(&object.path()).await
                 && self.is_own(object, &live)
@@ -209,7 +224,7 @@ impl<'a> Creator<'a> {
         if exists && object.is("serviceaccount") && object.name() == "default" {
             // Kubernetes gives each new namespace an empty ServiceAccount `default`. Patch the old
             // content into it.
-            self.outcome.created += 1;
+            self.progress.borrow_mut().outcome.created += 1;
             return merge(self.client, &object.path(), &new).await;
         }
         if exists {
@@ -218,7 +233,7 @@ impl<'a> Creator<'a> {
             if self.is_own(object, &live) {
                 self.complete_found(object, &live).await;
             } else {
-                self.outcome.created += 1;
+                self.progress.borrow_mut().outcome.created += 1;
             }
             return Ok(live);
         }
@@ -227,12 +242,16 @@ impl<'a> Creator<'a> {
         Ok(created)
     }
 
+    fn is_uncertain(&self, object: &Object) -> bool {
+        self.progress.borrow().uncertain.contains(object.uid())
+    }
+
     /// Whether a request of this run has created the live object, although it seemed to fail. The
     /// API server names the creator in `managedFields`. An entry that the past has too proves
     /// nothing, because another tool may have restored it.
     fn is_own(&self, object: &Object, live: &Value) -> bool {
         let past = items(&object.value, "/metadata/managedFields");
-        self.uncertain.contains(object.uid())
+        self.is_uncertain(object)
             && items(live, "/metadata/managedFields")
                 .iter()
                 .any(|entry| text(entry, "/manager") == MANAGER && !past.contains(entry))
@@ -240,22 +259,22 @@ impl<'a> Creator<'a> {
 
     /// Completes a creation whose response was lost. The live object tells whether it needs owners,
     /// because they may have come back since that attempt.
-    async fn complete_found(&mut self, object: &'a Object, live: &Value) {
+    async fn complete_found(&self, object: &'a Object, live: &Value) {
         let lacks_owners = owners(live).next().is_none() && owners(&object.value).next().is_some();
         let set_owners = if lacks_owners { SetOwners::Later } else { SetOwners::Now };
         self.complete(object, live, set_owners).await;
     }
 
     /// The steps that follow a creation by this run.
-    async fn complete(&mut self, object: &'a Object, created: &Value, set_owners: SetOwners) {
-        self.outcome.created += 1;
+    async fn complete(&self, object: &'a Object, created: &Value, set_owners: SetOwners) {
+        self.progress.borrow_mut().outcome.created += 1;
         if set_owners == SetOwners::Later {
-            self.without_owners.push(object);
+            self.progress.borrow_mut().without_owners.push(object);
         }
         if let Err(error) = self.finish(object, created).await {
             let why = describe(&error);
             say!("{object}: created, but not with its earlier status and field managers: {why}");
-            self.outcome.differing += 1;
+            self.progress.borrow_mut().outcome.differing += 1;
         }
     }
 
@@ -317,7 +336,7 @@ impl<'a> Creator<'a> {
 
     /// Its owner references, with the UIDs of the live owners. The garbage collector would delete an
     /// object whose owners are all gone.
-    async fn live_owners(&mut self, object: &Object) -> Result<Vec<Value>, Failure> {
+    async fn live_owners(&self, object: &Object) -> Result<Vec<Value>, Failure> {
         let mut references = Vec::new();
         for reference in items(&object.value, "/metadata/ownerReferences") {
             let owner =
@@ -338,22 +357,16 @@ impl<'a> Creator<'a> {
     }
 
     /// The UID that the owner in a reference has today, if it exists.
-    async fn live_uid(
-        &mut self,
-        object: &Object,
-        reference: &Value,
-    ) -> kube::Result<Option<String>> {
+    async fn live_uid(&self, object: &Object, reference: &Value) -> kube::Result<Option<String>> {
         let past = text(reference, "/uid");
-        if let Some(known) = self.owners.get(past) {
-            return Ok(Some(known.clone()));
+        let known = self.progress.borrow().owners.get(past).cloned();
+        if known.is_some() {
+            return Ok(known);
         }
         let path = match self.steps.get(past) {
             Some(step) => Some(step.object.path()),
             None => {
-                let resources = match &self.resources {
-                    Some(resources) => resources,
-                    None => self.resources.insert(discover(self.client).await?),
-                };
+                let resources = self.resources.get_or_try_init(|| discover(self.client)).await?;
                 let group =
                     text(reference, "/apiVersion").rsplit_once('/').map_or("", |(group, _)| group);
                 let resource = resources.iter().find(|resource| {
@@ -368,7 +381,7 @@ impl<'a> Creator<'a> {
             None => None,
         };
         let uid = live.map(|owner| text(&owner, "/metadata/uid").to_owned());
-        self.owners.extend(uid.clone().map(|uid| (past.to_owned(), uid)));
+        self.progress.borrow_mut().owners.extend(uid.clone().map(|uid| (past.to_owned(), uid)));
         Ok(uid)
     }
 }
@@ -405,9 +418,9 @@ mod tests {
         let client = crate::session::tests::session(&url).await.client();
 
         let step = Step { object: finished_job(), action: Action::Create };
-        let mut creator = Creator::new(&client, &[], "");
+        let creator = Creator::new(&client, &[], "");
         let first = creator.restore(&step, SetOwners::Later).await;
-        creator.owners.insert("old-owner".into(), "new-owner".into());
+        creator.progress.borrow_mut().owners.insert("old-owner".into(), "new-owner".into());
         if first.is_err() {
             creator.restore(&step, SetOwners::Now).await.unwrap();
         }

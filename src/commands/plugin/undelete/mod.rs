@@ -39,6 +39,8 @@ use super::verdict::Verdict;
 /// The most objects that one message lists by name.
 const FEW: usize = 5;
 const CONCURRENT_READS: usize = 8;
+/// Enough to hide the round trips and etcd's syncs, and few enough to leave the API server to others.
+const CONCURRENT_WRITES: usize = 16;
 
 #[derive(Args)]
 pub(crate) struct Undelete {

@@ -4,21 +4,29 @@
 //! needs its Deployment. So the objects are tried in rounds, and a transient failure postpones the
 //! rest of that kind to the next round. The rounds end when no object is left, or when none has
 //! come back for [`RETRY_TIMEOUT`].
+//!
+//! Once an object of a kind has come back in a round, the others of that kind go in batches.
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::time::Duration;
 
 use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_undo::Object;
 use etcd_operator_undo::object::{CLAIM, STATEFUL_SET, owners};
+use futures::future::join_all;
 use kube::Client;
 
+use super::CONCURRENT_WRITES;
 use super::create::{Creator, Outcome, SetOwners};
 use super::plan::{Action, Step};
 
 /// How long a webhook or a CRD that is coming back may take to work.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the objects in flight may take after a signal. Some need several requests to be complete.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const NEEDS_ANOTHER: &str = "a claim or a volume that it needs is missing";
 /// Progress is printed after this number of objects.
 const PROGRESS_STEP: usize = 500;
@@ -31,26 +39,23 @@ pub(super) async fn create_all(
     from_flag: &str,
     signal: impl Future<Output = ()>,
 ) -> Outcome {
-    let mut creator = Creator::new(client, plan, from_flag);
+    let creator = Creator::new(client, plan, from_flag);
     let mut queue = Queue::new(plan);
-    let replaces_claim = plan.iter().any(|step| step.action == Action::Replace);
-    let rounds = async {
-        while !queue.open.is_empty() && queue.follower.next_poll().await {
-            queue.run_round(&mut creator).await;
-            // Waiting helps only if an object has come back, or an old claim is about to go.
-            if queue.done() == 0 && !replaces_claim {
-                break;
+    let is_stopping = Cell::new(false);
+    let is_interrupted = {
+        let mut rounds = pin!(queue.run(&creator, &is_stopping));
+        tokio::select! {
+            () = &mut rounds => false,
+            () = signal => {
+                errln!("Stopping. Run the same command again to bring back the rest.");
+                is_stopping.set(true);
+                let _ = tokio::time::timeout(FINISH_TIMEOUT, rounds).await;
+                true
             }
         }
     };
-    let is_interrupted = tokio::select! {
-        () = rounds => false,
-        () = signal => true,
-    };
     let failed = queue.absent.len();
-    if is_interrupted {
-        errln!("Stopping. Run the same command again to bring back the rest.");
-    } else {
+    if !is_interrupted {
         for (object, why) in queue.into_failures(plan) {
             say!("{object}: not created: {why}");
         }
@@ -72,6 +77,30 @@ struct Queue<'a> {
     follower: Follower,
 }
 
+/// What one round has found out.
+#[derive(Default)]
+struct Round<'a> {
+    /// The steps that have failed in a way that may end.
+    refused: Vec<&'a Step>,
+    /// Each failed call of a webhook takes its whole timeout, so these kinds wait for the next round.
+    blocked_kinds: HashSet<String>,
+    /// The kinds of which an object has come back.
+    working_kinds: HashSet<String>,
+}
+
+impl Round<'_> {
+    /// Whether an object can be created at the same time as a batch.
+    fn may_join(&self, object: &Object, batch: &[&Step]) -> bool {
+        let kind = object.resource.singular();
+        let is_independent_of = |other: &&Step| {
+            other.object.is(&kind) && owners(&object.value).all(|uid| uid != other.object.uid())
+        };
+        self.working_kinds.contains(&kind)
+            && batch.len() < CONCURRENT_WRITES
+            && batch.iter().all(is_independent_of)
+    }
+}
+
 impl<'a> Queue<'a> {
     fn new(plan: &'a [Step]) -> Self {
         let open = Vec::from_iter(plan.iter().filter(|step| step.action.creates()));
@@ -89,40 +118,72 @@ impl<'a> Queue<'a> {
         self.total - self.absent.len()
     }
 
-    async fn run_round(&mut self, creator: &mut Creator<'a>) {
-        let mut refused: Vec<&Step> = Vec::new();
-        // Each failed call of a webhook takes its whole timeout, so a kind fails only once in a round.
-        let mut blocked_kinds = HashSet::new();
+    async fn run(&mut self, creator: &Creator<'a>, is_stopping: &Cell<bool>) {
+        let replaces_claim = self.open.iter().any(|step| step.action == Action::Replace);
+        while !self.open.is_empty() && !is_stopping.get() && self.follower.next_poll().await {
+            self.run_round(creator, is_stopping).await;
+            // Waiting helps only if an object has come back, or an old claim is about to go.
+            if self.done() == 0 && !replaces_claim {
+                break;
+            }
+        }
+    }
+
+    async fn run_round(&mut self, creator: &Creator<'a>, is_stopping: &Cell<bool>) {
+        let mut round = Round::default();
+        let mut batch: Vec<&Step> = Vec::new();
         for step in std::mem::take(&mut self.open) {
             let object = &step.object;
-            let kind = object.resource.singular();
+            if !round.may_join(object, &batch) {
+                self.create(creator, std::mem::take(&mut batch), &mut round).await;
+            }
+            if is_stopping.get() {
+                return;
+            }
             if object.must_follow(self.failures.iter().map(|(failed, _)| *failed)) {
                 self.failures.push((object, NEEDS_ANOTHER.into()));
                 continue;
             }
-            let postponed = refused.iter().chain(&self.open).map(|earlier| &earlier.object);
-            if blocked_kinds.contains(&kind) || object.must_follow(postponed) {
+            let postponed = round.refused.iter().chain(&self.open).map(|earlier| &earlier.object);
+            let is_blocked = round.blocked_kinds.contains(&object.resource.singular());
+            if is_blocked || object.must_follow(postponed) {
                 self.open.push(step);
-                continue;
+            } else {
+                batch.push(step);
             }
+        }
+        self.create(creator, batch, &mut round).await;
+        // The refused objects go last, so that the next round tries another object of their kind.
+        self.open.extend(round.refused);
+        // Claims must still follow their volumes, and StatefulSets their claims.
+        self.open.sort_by_key(|step| (step.object.is(STATEFUL_SET), step.object.is(CLAIM)));
+    }
+
+    /// Tries the objects of a batch at the same time.
+    async fn create(&mut self, creator: &Creator<'a>, batch: Vec<&'a Step>, round: &mut Round<'a>) {
+        let attempts = batch.iter().map(|&step| {
             // An object is not created with an absent owner, so one such owner defers all its references.
-            let lacks_owner = owners(&object.value).any(|uid| self.absent.contains(uid));
-            let set_owners = if lacks_owner { SetOwners::Later } else { SetOwners::Now };
-            match creator.restore(step, set_owners).await {
-                Ok(()) => self.mark_done(object),
+            let lacks_owner = owners(&step.object.value).any(|uid| self.absent.contains(uid));
+            creator.restore(step, if lacks_owner { SetOwners::Later } else { SetOwners::Now })
+        });
+        let results = join_all(attempts).await;
+        for (step, result) in batch.into_iter().zip(results) {
+            let object = &step.object;
+            let kind = object.resource.singular();
+            match result {
+                Ok(()) => {
+                    self.mark_done(object);
+                    round.working_kinds.insert(kind);
+                }
                 Err(error) if error.is_transient() => {
                     self.follower.waiting_for = format!("{object}: {error}");
                     self.last_errors.insert(kind.clone(), error.to_string());
-                    blocked_kinds.insert(kind);
-                    refused.push(step);
+                    round.blocked_kinds.insert(kind);
+                    round.refused.push(step);
                 }
                 Err(error) => self.failures.push((object, error.to_string())),
             }
         }
-        // The refused objects go last, so that the next round tries another object of their kind.
-        self.open.extend(refused);
-        // Claims must still follow their volumes, and StatefulSets their claims.
-        self.open.sort_by_key(|step| (step.object.is(STATEFUL_SET), step.object.is(CLAIM)));
     }
 
     fn mark_done(&mut self, object: &Object) {
@@ -149,3 +210,6 @@ impl<'a> Queue<'a> {
 fn new_follower() -> Follower {
     Follower::new(RETRY_TIMEOUT).printing(|_, text| errln!("Still waiting: {text}"))
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,6 +4,8 @@
 //! objects that are encrypted at rest, so here its API server decrypts those. Then the final
 //! selection is made, and the selected objects are read.
 
+use std::collections::HashMap;
+
 use etcd_operator_command::output::errln;
 use etcd_operator_past::{Answer, Question, Span};
 use etcd_operator_undo::object::is_terminating;
@@ -66,8 +68,9 @@ impl Found {
     /// of an object wins over one that is terminating.
     fn add_earlier(&mut self, earlier: Self) {
         let mut objects = std::mem::take(&mut self.objects);
+        let indexes: HashMap<String, usize> = objects.iter().map(Object::path).zip(0..).collect();
         for object in earlier.objects {
-            match objects.iter_mut().find(|known| known.path() == object.path()) {
+            match indexes.get(&object.path()).and_then(|index| objects.get_mut(*index)) {
                 Some(known) if is_terminating(&known.value) => {
                     *known = Object { is_named: known.is_named, ..object };
                 }
