@@ -12,6 +12,7 @@ use async_compression::zstd::DParameter;
 use etcd_operator_etcd::snapshot::TrailingDigest;
 use etcd_operator_types::{Sha256, hex};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader, ReadBuf};
+use tokio::task::{JoinHandle, spawn_blocking};
 
 use crate::encryption::Identities;
 use crate::error::{Error, from_io, read_error};
@@ -113,6 +114,27 @@ impl<R: AsyncRead + Unpin> AsyncRead for Tee<R> {
     }
 }
 
+/// Hashes one part of a snapshot in another thread, while the next part is decompressed.
+#[derive(Default)]
+struct Hashing(Option<JoinHandle<TrailingDigest>>);
+
+impl Hashing {
+    async fn add(&mut self, part: Vec<u8>) -> Result<(), Error> {
+        let mut digest = self.take().await?;
+        self.0 = Some(spawn_blocking(move || {
+            digest.update(&part);
+            digest
+        }));
+        Ok(())
+    }
+
+    /// Waits until all parts so far are hashed.
+    async fn take(&mut self) -> Result<TrailingDigest, Error> {
+        let Some(thread) = self.0.take() else { return Ok(TrailingDigest::new()) };
+        thread.await.map_err(|error| from_io("cannot hash the snapshot", &error.into()))
+    }
+}
+
 /// The sizes and digests of a snapshot that has been verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
@@ -175,14 +197,13 @@ pub async fn verify_up_to(
 ) -> Result<Verified, Error> {
     let cannot_write = |error| Error::NoSpace(SpaceError::Write(error));
     let mut tee = Tee { inner: stored, hasher: Sha256::default(), bytes: 0 };
-    let mut digest = TrailingDigest::new();
+    let mut hashing = Hashing::default();
     let mut reader = open(keys.decrypt(&mut tee).await?).await.map_err(read_error)?;
-    let mut buffer = vec![0_u8; BUFFER];
     let mut head = Vec::new();
     let mut length = 0_u64;
     loop {
-        let read = reader.read(&mut buffer).await.map_err(read_error)?;
-        let part = buffer.get(..read).unwrap_or_default();
+        let mut part = Vec::with_capacity(BUFFER);
+        reader.read_buf(&mut part).await.map_err(read_error)?;
         if part.is_empty() {
             break;
         }
@@ -191,8 +212,8 @@ pub async fn verify_up_to(
             return Err(Error::Damaged(format!("unpacks to more than the expected {limit} bytes")));
         }
         head.extend(part.iter().take(HEAD - head.len()));
-        digest.update(part);
-        out.write_all(part).await.map_err(cannot_write)?;
+        out.write_all(&part).await.map_err(cannot_write)?;
+        hashing.add(part).await?;
     }
     drop(reader);
     out.flush().await.map_err(cannot_write)?;
@@ -200,6 +221,7 @@ pub async fn verify_up_to(
         format::explain(&head, length)
             .unwrap_or_else(|| format!("not a complete etcd snapshot: {why}"))
     };
+    let digest = hashing.take().await?;
     let (db_bytes, db_sha256) = digest.finish().map_err(|why| Error::Damaged(explain(why)))?;
     Ok(Verified { bytes: tee.bytes, sha256: hex(&tee.hasher.finalize()), db_bytes, db_sha256 })
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use async_compression::Level;
 use async_compression::tokio::write::ZstdEncoder;
+use async_compression::zstd::CParameter;
 use etcd_operator_etcd::client::Snapshot;
 use etcd_operator_etcd::dial::Endpoint;
 use etcd_operator_types::Timestamp;
@@ -31,6 +32,11 @@ use crate::stream::{LEVEL, SpaceGuard, Verified, verify_up_to};
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval of the space check that also runs while the stream is stalled.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// One thread compresses while another receives and hashes. More would take cores from etcd and the
+/// API server.
+const WORKERS: u32 = 1;
+/// The input that the worker takes at a time. zstd buffers several jobs, and its default is 8 MiB.
+const JOB_BYTES: u32 = 2 << 20;
 
 /// Takes a backup of a member, verifies it by reading it back, and only then writes its manifest.
 /// If the run already has a backup, that one is returned. No other backup is removed; see
@@ -135,7 +141,9 @@ async fn upload(
     let mut guard = SpaceGuard::new(writer, space);
     let uploaded = async {
         let encrypted = cipher.encrypt(&mut guard).await?;
-        let mut encoder = ZstdEncoder::with_quality(encrypted, Level::Precise(LEVEL));
+        let threads = [CParameter::nb_workers(WORKERS), CParameter::job_size(JOB_BYTES)];
+        let level = Level::Precise(LEVEL);
+        let mut encoder = ZstdEncoder::with_quality_and_params(encrypted, level, &threads);
         let mut out = Counted { inner: &mut encoder, progress };
         let snapshot = deadline.limit(stream(etcd, &mut out, space)).await?;
         let finish = async {
