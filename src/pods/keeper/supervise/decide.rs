@@ -1,15 +1,14 @@
 //! One round of the main loop while etcd is not running.
 
 use std::process::ExitCode;
-use std::time::Duration;
 
 use etcd_operator_node::contract::Order;
 use etcd_operator_node::disk::{self, ArchiveError, FileSystem};
 use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use super::{Supervisor, drain};
-use crate::clock::{instant, sleep};
+use super::{Supervisor, drain, join_turn};
+use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
 use crate::process::events::Event;
 use crate::process::version;
@@ -80,8 +79,11 @@ impl Supervisor {
                 if let Some(remaining) = keeper.backoff.remaining() {
                     return Next::Idle(remaining);
                 }
-                if matches!(observed.decision, Decision::Join(_)) {
-                    sleep(join_delay(order, observed)).await;
+                if matches!(observed.decision, Decision::Join(_))
+                    && let Some(list) = &observed.members
+                    && !self.join_turn.has_come(&order.etcd.peer_url, &list.members, instant())
+                {
+                    return Next::Idle(join_turn::POLL);
                 }
                 if let Some(damage) = inspection::damage(keeper, order, observed).await {
                     // No other pod may start etcd on this data either.
@@ -165,15 +167,6 @@ fn archive(keeper: &mut Keeper, order: &Order, reason: KeeperReason, detail: &st
             keeper.wait(KeeperPhase::Refused, reason, &error.to_string())
         }
     }
-}
-
-/// A joining etcd opens its peer port, and serves it only after it has queried its peers. Learners
-/// that start at the same moment would wait 7 s for each query, so they start one after the other.
-fn join_delay(order: &Order, observed: &Observation) -> Duration {
-    let listed = observed.members.iter().flat_map(|list| &list.members);
-    let learners = listed.filter(|it| it.is_learner);
-    let ahead = learners.filter(|it| it.peer_urls.first() < Some(&order.etcd.peer_url)).count();
-    Duration::from_millis(400 * ahead as u64)
 }
 
 /// Waits for the data disk. This is the only wait that makes the container exit, because a disk

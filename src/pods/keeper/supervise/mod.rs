@@ -6,6 +6,7 @@ mod decide;
 mod drain;
 mod exit;
 mod first_proposal;
+mod join_turn;
 mod monitor;
 mod order_checks;
 mod rounds;
@@ -21,6 +22,7 @@ use etcd_operator_node::identity;
 use etcd_operator_node::state_file::{StateFile, insert_unique};
 use etcd_operator_types::{KeeperPhase, KeeperReason, MemberId};
 
+use self::join_turn::JoinTurn;
 use crate::args::KeeperArgs;
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next, StopCause};
@@ -38,6 +40,7 @@ struct Supervisor {
     upgrader: Upgrader,
     /// The member that the order named when the state file was lost. It may have run on this node.
     unknown_history: Option<MemberId>,
+    join_turn: JoinTurn,
 }
 
 /// Runs the keeper until it exits. Fails if the signal handlers or the probes cannot be set up.
@@ -83,7 +86,8 @@ impl Supervisor {
             // Readers of the state must not mistake the previous keeper's phase for this one's.
             keeper.publish(KeeperPhase::Deciding, KeeperReason::KeeperStarted, "");
         }
-        Ok((Self { keeper, mode, upgrader, unknown_history }, running))
+        let join_turn = JoinTurn::default();
+        Ok((Self { keeper, mode, upgrader, unknown_history, join_turn }, running))
     }
 
     /// Waits, while no etcd runs, until the delay has passed or the order file changes.
