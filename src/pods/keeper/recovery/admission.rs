@@ -57,7 +57,10 @@ pub(super) enum Refusal {
          command again"
     )]
     Stale,
-    #[error("the request was withdrawn")]
+    #[error(
+        "the request was withdrawn before the data was replaced; if you still want to replace the \
+         data, start the restore or the recovery again"
+    )]
     Withdrawn,
     #[error("the snapshot cannot be read: {0}")]
     Snapshot(#[from] files::PathError),

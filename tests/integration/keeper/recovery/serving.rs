@@ -117,7 +117,7 @@ fn a_withdrawn_request_or_a_new_member_ends_the_build_and_leaves_etcd_running() 
 
     let build = HeldBuild::start(&bed, &node, "withdrawn", 2);
     fs::remove_file(node.paths.recovery_request()).unwrap();
-    assert_eq!(wait_for_failure(&node, "withdrawn"), "the request was withdrawn");
+    assert!(wait_for_failure(&node, "withdrawn").starts_with("the request was withdrawn"));
     wait_until_nothing_is_left(&node);
     // The thread outlasts its recovery, and now builds a whole data directory.
     let _first_pipe = build.release(&saved);
