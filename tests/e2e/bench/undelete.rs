@@ -67,9 +67,11 @@ fn undelete_on_a_large_database() {
 
     restore_snapshot_by_hand(&fixture);
 
+    // The fill outruns the recorder, and a span that reaches into that gap would be in doubt.
+    let since = space::revision(&fixture);
     run(&fixture, "create configmap one");
     run(&fixture, "delete configmap one");
-    measure(&fixture, "history -A", "configmaps/one in default deleted");
+    measure(&fixture, &format!("history -A --since {since}"), "configmaps/one in default deleted");
     measure(&fixture, "undelete configmap/one --yes", "back 1 object");
 
     run(&fixture, "create namespace many");
