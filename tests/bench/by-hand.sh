@@ -235,11 +235,21 @@ join() { # node
     promote "$1"
 }
 
-start_together() { # nodes. They start 400 ms apart, as the operator's do, or each would wait 7 s for another's peer port.
-    local node
+start_together() { # nodes. They start one after the other, or each would wait 7 s for another's peer port.
+    local node previous=''
     for node; do add_learner "$node"; done
-    for node; do [ "$node" = "$1" ] || sleep 0.4; start_member "$node"; done
+    for node; do
+        [ -z "$previous" ] || wait_for_turn "$previous"
+        start_member "$node"
+        previous=$node
+    done
     for_all wait_started "$@"
+}
+
+wait_for_turn() { # the previous node: 400 ms, or with FAST=1 only until its learner has a name
+    local limit=$(($(now_ms) + 400))
+    is_fast || { sleep 0.4; return; }
+    until [ "$(now_ms)" -ge "$limit" ] || is_named "$1"; do sleep 0.05; done
 }
 
 for_all() { # function, nodes: one after the other, or with FAST=1 all at once

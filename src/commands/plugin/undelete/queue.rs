@@ -16,11 +16,12 @@ use etcd_operator_command::output::{errln, say};
 use etcd_operator_command::progress::Follower;
 use etcd_operator_undo::Object;
 use etcd_operator_undo::object::{CLAIM, STATEFUL_SET, owners};
-use futures::future::join_all;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use kube::Client;
 
 use super::CONCURRENT_WRITES;
-use super::create::{Creator, Outcome, SetOwners};
+use super::create::{Creator, Failure, Outcome, SetOwners};
 use super::plan::{Action, Step};
 
 /// How long a webhook or a CRD that is coming back may take to work.
@@ -89,6 +90,10 @@ struct Round<'a> {
 }
 
 impl Round<'_> {
+    fn is_blocked(&self, object: &Object) -> bool {
+        self.blocked_kinds.contains(&object.resource.singular())
+    }
+
     /// Whether an object can be created at the same time as a batch.
     fn may_join(&self, object: &Object, batch: &[&Step]) -> bool {
         let kind = object.resource.singular();
@@ -145,8 +150,7 @@ impl<'a> Queue<'a> {
                 continue;
             }
             let postponed = round.refused.iter().chain(&self.open).map(|earlier| &earlier.object);
-            let is_blocked = round.blocked_kinds.contains(&object.resource.singular());
-            if is_blocked || object.must_follow(postponed) {
+            if round.is_blocked(object) || object.must_follow(postponed) {
                 self.open.push(step);
             } else {
                 batch.push(step);
@@ -159,30 +163,51 @@ impl<'a> Queue<'a> {
         self.open.sort_by_key(|step| (step.object.is(STATEFUL_SET), step.object.is(CLAIM)));
     }
 
-    /// Tries the objects of a batch at the same time.
+    /// Tries the objects of a batch at the same time, and then the refused ones alone. The batch itself
+    /// may have caused a refusal, such as a conflict on the status of a ResourceQuota.
     async fn create(&mut self, creator: &Creator<'a>, batch: Vec<&'a Step>, round: &mut Round<'a>) {
-        let attempts = batch.iter().map(|&step| {
-            // An object is not created with an absent owner, so one such owner defers all its references.
-            let lacks_owner = owners(&step.object.value).any(|uid| self.absent.contains(uid));
-            creator.restore(step, if lacks_owner { SetOwners::Later } else { SetOwners::Now })
-        });
-        let results = join_all(attempts).await;
-        for (step, result) in batch.into_iter().zip(results) {
-            let object = &step.object;
-            let kind = object.resource.singular();
+        let attempt = |&step: &&'a Step| {
+            creator.restore(step, self.set_owners(step)).map(move |result| (step, result))
+        };
+        let mut attempts: FuturesUnordered<_> = batch.iter().map(attempt).collect();
+        let mut refused = Vec::new();
+        while let Some((step, result)) = attempts.next().await {
             match result {
-                Ok(()) => {
-                    self.mark_done(object);
-                    round.working_kinds.insert(kind);
-                }
-                Err(error) if error.is_transient() => {
-                    self.follower.waiting_for = format!("{object}: {error}");
-                    self.last_errors.insert(kind.clone(), error.to_string());
-                    round.blocked_kinds.insert(kind);
-                    round.refused.push(step);
-                }
-                Err(error) => self.failures.push((object, error.to_string())),
+                Err(error) if error.is_transient() && batch.len() > 1 => refused.push(step),
+                result => self.note(step, result, round),
             }
+        }
+        for step in refused {
+            if round.is_blocked(&step.object) {
+                round.refused.push(step);
+            } else {
+                let result = creator.restore(step, self.set_owners(step)).await;
+                self.note(step, result, round);
+            }
+        }
+    }
+
+    /// An object is not created with an absent owner, so one such owner defers all its references.
+    fn set_owners(&self, step: &Step) -> SetOwners {
+        let lacks_owner = owners(&step.object.value).any(|uid| self.absent.contains(uid));
+        if lacks_owner { SetOwners::Later } else { SetOwners::Now }
+    }
+
+    fn note(&mut self, step: &'a Step, result: Result<(), Failure>, round: &mut Round<'a>) {
+        let object = &step.object;
+        let kind = object.resource.singular();
+        match result {
+            Ok(()) => {
+                self.mark_done(object);
+                round.working_kinds.insert(kind);
+            }
+            Err(error) if error.is_transient() => {
+                self.follower.waiting_for = format!("{object}: {error}");
+                self.last_errors.insert(kind.clone(), error.to_string());
+                round.blocked_kinds.insert(kind);
+                round.refused.push(step);
+            }
+            Err(error) => self.failures.push((object, error.to_string())),
         }
     }
 

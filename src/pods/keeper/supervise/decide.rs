@@ -7,7 +7,8 @@ use etcd_operator_node::disk::{self, ArchiveError, FileSystem};
 use etcd_operator_node::state_file::insert_unique;
 use etcd_operator_types::{EtcdVersion, KeeperPhase, KeeperReason};
 
-use super::{Supervisor, drain, join_turn};
+use super::join_turn::{self, JoinTurn};
+use super::{Supervisor, drain};
 use crate::clock::instant;
 use crate::keeper::{Keeper, Next};
 use crate::process::events::Event;
@@ -70,6 +71,9 @@ impl Supervisor {
         version: &EtcdVersion,
     ) -> Next {
         let (keeper, detail) = (&mut self.keeper, &observed.detail);
+        if !matches!(observed.decision, Decision::Join(_)) {
+            self.join_turn = JoinTurn::default();
+        }
         match (observed.decision, order) {
             // The keeper keeps deciding, because the other members may fail in the meantime.
             (Decision::Start(reason), Some(_)) if keeper.backoff.refuses_start(reason) => {

@@ -54,7 +54,8 @@ mod tests {
             client_urls: Vec::new(),
             is_learner: true,
         };
-        (1..).zip(names).map(learner).collect()
+        let voter = Member { is_learner: false, ..learner((0, "boot")) };
+        (1..).zip(names).map(learner).chain([voter]).collect()
     }
 
     #[test]

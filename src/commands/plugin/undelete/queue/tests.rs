@@ -1,7 +1,7 @@
 use std::sync::{Arc, Mutex};
 
 use etcd_operator_undo::Resource;
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
@@ -11,6 +11,7 @@ use super::*;
 #[derive(Default)]
 struct Requests {
     created: Vec<Value>,
+    has_refused: bool,
     patches: usize,
     in_flight: usize,
     most_in_flight: usize,
@@ -25,10 +26,15 @@ async fn create(plan: &[Step], interrupt_at: Option<usize>) -> (Outcome, Request
         let mut object: Value = serde_json::from_str(&body).unwrap();
         if method == Method::PATCH {
             seen.lock().unwrap().patches += 1;
-            return object.to_string();
+            return (StatusCode::OK, object.to_string());
         }
         {
             let mut seen = seen.lock().unwrap();
+            if object["metadata"]["name"] == "refused-once" && !seen.has_refused {
+                seen.has_refused = true;
+                let status = json!({"kind": "Status", "status": "Failure", "code": 404});
+                return (StatusCode::NOT_FOUND, status.to_string());
+            }
             seen.created.push(object.clone());
             seen.in_flight += 1;
             seen.most_in_flight = seen.most_in_flight.max(seen.in_flight);
@@ -41,7 +47,7 @@ async fn create(plan: &[Step], interrupt_at: Option<usize>) -> (Outcome, Request
         let name = object["metadata"]["name"].as_str().unwrap();
         object["metadata"]["uid"] = format!("new-{name}").into();
         object["metadata"]["managedFields"] = json!([]);
-        object.to_string()
+        (StatusCode::CREATED, object.to_string())
     };
     etcd_operator_tls::install_provider();
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -93,4 +99,16 @@ async fn a_signal_lets_the_objects_in_flight_be_completed_and_starts_no_other() 
     assert!(outcome.is_interrupted);
     assert_eq!((requests.created.len(), requests.patches), (started, started));
     assert_eq!((outcome.created, outcome.failed), (started, 60 - started));
+}
+
+#[tokio::test]
+async fn an_object_that_is_refused_in_a_batch_still_precedes_the_next_kind() {
+    let mut plan = config_maps(30);
+    plan[3].object.value["metadata"]["name"] = "refused-once".into();
+    plan[29].object.resource.kind = "Pod".into();
+    plan[29].object.resource.plural = "pods".into();
+    let (outcome, requests) = create(&plan, None).await;
+    assert!(requests.has_refused);
+    assert_eq!((outcome.created, outcome.failed), (30, 0));
+    assert_eq!(requests.created[29]["metadata"]["name"], "c29");
 }
