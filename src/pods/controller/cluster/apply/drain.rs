@@ -146,7 +146,9 @@ async fn open_peer_address(view: &View, dial: &dyn Dial, id: MemberId) -> Option
 /// etcd syncs its commit index only with the next entry. A last voter that lost power before that
 /// would need the removed member's vote for ever.
 async fn sync_commit(client: &dyn Endpoint) {
-    if let Some(Err(error)) = clock::within(SYNC_TIMEOUT, client.write_and_read("removal")).await {
+    // The keeper writes at the same moment, and deletes its own key.
+    let write = client.write_and_read("removal-by-controller");
+    if let Some(Err(error)) = clock::within(SYNC_TIMEOUT, write).await {
         tracing::debug!(%error, "the write that follows the removal failed");
     }
 }
