@@ -34,6 +34,7 @@ provide() {
         'an object store') S3_BIN=$(install_tool s3) ;;
         'the last release') install_tool release ;;
         "bootkube's step") install_tool bootkube-step ;;
+        'a load generator') install_tool load ;;
         age | helm | nfpm | Prometheus) install_tool "${1,}" ;;
         kind) for name in kind kind-host kind-node; do install_tool "$name"; done ;;
         'a real host')

@@ -5,6 +5,7 @@
 # usage: tools.sh kubernetes [VERSION]   1.30, 1.33, 1.34 or 1.38; default: $KUBERNETES_VERSION, else 1.34 with micromamba and 1.38 without
 #        tools.sh etcd|etcd-3.5|etcd-3.7|etcd-too-old|etcd-debian|s3|age|actionlint|bbolt|helm|lychee|mdbook|nextest|nfpm|deny|mutants|prometheus|zig
 #        tools.sh bootkube-step          the program that makes the calls of bootkube's pivot step
+#        tools.sh load                   the program that writes to etcd during the scaling benchmark
 #        tools.sh kind|kind-host|kind-node   kind, and the root file systems of tests/kind/host.sh
 #        tools.sh real-host|user-mode-linux  the root file system and the kernel of tests/real-host/host.sh
 #        tools.sh etcd-of-kubeadm        the etcd that the default version of kubeadm runs
@@ -110,16 +111,21 @@ kubernetes() {
 # usage: prebuilt_or NAME CONDA_PACKAGE COMMAND...   The version is the newest that conda-forge offers, so that both ways give the same.
 prebuilt_or() { if has_conda; then once "$1" from_conda "$2"; else once "$1" "${@:3}"; fi; }
 
+# usage: own_program NAME FOLDER   A Go program in tests/conformance, which is built again when its source changes.
+own_program() {
+    local digest
+    digest=$(cat tests/conformance/go.sum "tests/conformance/$2"/*.go | sha256sum | cut -c 1-16)
+    once "$1-$digest" from_go "./$2" tests/conformance
+}
+
 case ${1:-} in
     kubernetes) kubernetes "${2:-${KUBERNETES_VERSION:-}}" ;;
     etcd | etcd-3.5 | etcd-3.7 | etcd-too-old | s3) exec tests/bed/go/build.sh "$1" ;;
     etcd-of-kubeadm) etcd_of_kubeadm ;;
     age) prebuilt_or age-1.3.1 age=1.3.1 from_go filippo.io/age/cmd/...@v1.3.1 ;;
     actionlint) once actionlint-1.7.12 from_go github.com/rhysd/actionlint/cmd/actionlint@v1.7.12 ;;
-    bootkube-step)
-        digest=$(cat tests/conformance/{go.sum,bootkube/*.go} | sha256sum | cut -c 1-16)
-        once "bootkube-step-$digest" from_go ./bootkube tests/conformance
-        ;;
+    bootkube-step) own_program bootkube-step bootkube ;;
+    load) own_program load load ;;
     bbolt) once bbolt-1.5.1 from_go go.etcd.io/bbolt/cmd/bbolt@v1.5.1 ;;
     helm) prebuilt_or helm-4.2.0 kubernetes-helm=4.2.0 from_go helm.sh/helm/v4/cmd/helm@v4.2.0 ;;
     lychee) prebuilt_or lychee-0.23.0 lychee=0.23.0 from_cargo lychee@0.23.0 ;;

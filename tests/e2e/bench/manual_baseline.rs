@@ -27,7 +27,7 @@ enum Pace {
 }
 
 #[test]
-#[ignore = "needs a test bed; on request"]
+#[ignore = "needs a test bed and a load generator; on request"]
 fn scaling_under_a_thousand_writes_a_second_fails_no_more_than_by_hand() {
     let mut paces = vec![Pace::Settled; runs()];
     if !wants_timeline() {
