@@ -48,11 +48,11 @@ impl<'a> Restore<'a> {
         }
     }
 
-    /// Builds the data on all nodes at once while etcd still serves. The API servers keep running:
-    /// the raised and compacted revision makes them list again.
+    /// Builds the data on all nodes at once while etcd still serves. To leave the API servers running is
+    /// no shortcut, because the API would then be down for half a minute or more.
     pub(super) fn built_beforehand(&self) {
         self.on_all_nodes(Self::build);
-        let stopped = stop(self.fixture, &self.nodes, &[Process::Etcd]);
+        let stopped = stop(self.fixture, &self.nodes, &[Process::KubeApiserver, Process::Etcd]);
         self.on_all_nodes(Self::switch);
         stopped.into_iter().for_each(start);
     }
