@@ -167,7 +167,7 @@ impl<'a> Queue<'a> {
     /// may have caused a refusal, such as a conflict on the status of a ResourceQuota.
     async fn create(&mut self, creator: &Creator<'a>, batch: Vec<&'a Step>, round: &mut Round<'a>) {
         let attempt = |&step: &&'a Step| {
-            creator.restore(step, self.set_owners(step)).map(move |result| (step, result))
+            creator.restore(step, self.when_to_set_owners(step)).map(move |result| (step, result))
         };
         let mut attempts: FuturesUnordered<_> = batch.iter().map(attempt).collect();
         let mut refused = Vec::new();
@@ -181,14 +181,14 @@ impl<'a> Queue<'a> {
             if round.is_blocked(&step.object) {
                 round.refused.push(step);
             } else {
-                let result = creator.restore(step, self.set_owners(step)).await;
+                let result = creator.restore(step, self.when_to_set_owners(step)).await;
                 self.note(step, result, round);
             }
         }
     }
 
     /// An object is not created with an absent owner, so one such owner defers all its references.
-    fn set_owners(&self, step: &Step) -> SetOwners {
+    fn when_to_set_owners(&self, step: &Step) -> SetOwners {
         let lacks_owner = owners(&step.object.value).any(|uid| self.absent.contains(uid));
         if lacks_owner { SetOwners::Later } else { SetOwners::Now }
     }

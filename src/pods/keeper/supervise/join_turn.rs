@@ -67,7 +67,7 @@ mod tests {
             (3, ["", "", ""], 0, false),
             (3, ["cp1-1", "", ""], 100, false),
             (3, ["cp1-1", "cp2-1", ""], 200, true),
-            // Another attempt waits anew.
+            // After a start, the timer of the next join begins at zero.
             (3, ["", "cp2-1", ""], 1000, false),
             (3, ["", "cp2-1", ""], 1799, false),
             (3, ["", "cp2-1", ""], 1800, true),

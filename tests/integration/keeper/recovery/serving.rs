@@ -117,7 +117,11 @@ fn a_withdrawn_request_or_a_new_member_ends_the_build_and_leaves_etcd_running() 
 
     let build = HeldBuild::start(&bed, &node, "withdrawn", 2);
     fs::remove_file(node.paths.recovery_request()).unwrap();
-    assert!(wait_for_failure(&node, "withdrawn").starts_with("the request was withdrawn"));
+    assert_eq!(
+        wait_for_failure(&node, "withdrawn"),
+        "the request was withdrawn before the data was replaced; if you still want to replace the \
+         data, start the restore or the recovery again"
+    );
     wait_until_nothing_is_left(&node);
     // The thread outlasts its recovery, and now builds a whole data directory.
     let _first_pipe = build.release(&saved);
