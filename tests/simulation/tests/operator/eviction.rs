@@ -12,6 +12,10 @@ fn evictions(outcome: &Outcome) -> Vec<&String> {
     outcome.events.iter().filter(|e| e.starts_with("EvictLearner")).collect()
 }
 
+fn has_blamed_a_firewall(outcome: &Outcome) -> bool {
+    outcome.statuses.iter().any(|status| status["message"].to_string().contains("TCP ports"))
+}
+
 #[test]
 #[ignore = "long"]
 fn a_learner_on_a_dead_link_is_evicted_for_another_node() {
@@ -22,6 +26,7 @@ fn a_learner_on_a_dead_link_is_evicted_for_another_node() {
         "{:?}",
         outcome.events
     );
+    assert!(has_blamed_a_firewall(&outcome));
     assert!((120_000..300_000).contains(&outcome.at), "{} ms", outcome.at);
 }
 
@@ -54,6 +59,7 @@ fn a_learner_whose_data_grows_is_waited_for_however_long_it_takes() {
     // respond.
     let outcome = undisturbed(&Case { slow: Some((1, 120, Ms::MAX)), ..Case::of(Setup::of(4, 3)) });
     assert_eq!(outcome.members, ["cp1-1", "cp2-1", "cp3-1"], "{}", outcome.log);
+    assert!(!has_blamed_a_firewall(&outcome));
     assert!(
         evictions(&outcome).is_empty() && outcome.at > 200_000,
         "{} ms: {:?}",

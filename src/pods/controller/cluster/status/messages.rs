@@ -1,7 +1,7 @@
 //! The descriptions of steps and of unhealthy members, for the status and for Events.
 
 use etcd_operator_plan::{
-    Address, ClientCounts, Etcd, KeeperView, Observed, RemovalCause, Seat, Step,
+    Address, ClientCounts, Etcd, KeeperView, Observed, RemovalCause, Seat, Spec, Step,
 };
 use etcd_operator_types::{Bytes, MemberId, NodeName, Timestamp};
 
@@ -126,10 +126,18 @@ fn removal(observed: &Observed, node: &NodeName, cause: RemovalCause) -> String 
             let since = time(seat.and_then(|seat| seat.down_since));
             format!("it has been down since {since}, and its node is unavailable")
         }
-        (RemovalCause::ScaleIn, _) => format!("spec.size is {}", observed.spec.size),
+        (RemovalCause::ScaleIn, _) => scale_in_cause(&observed.spec),
         (RemovalCause::RollBack, _) => "rolling back to boot etcd".into(),
     };
     format!("removing the member on {node}: {why}")
+}
+
+/// During a restore, the size is not the user's `spec.size`.
+fn scale_in_cause(spec: &Spec) -> String {
+    match &spec.keeps {
+        Some(node) => format!("a restore starts with the member on {node} alone"),
+        None => format!("spec.size is {}", spec.size),
+    }
 }
 
 fn eviction(observed: &Observed, node: &NodeName) -> String {
@@ -209,4 +217,16 @@ fn unhealthy_voter(view: &View, observed: &Observed, member: &Listed) -> Option<
         None => "does not respond".into(),
     };
     Some(format!("{} {problem}", member.display_name()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_does_not_blame_the_users_size_for_its_removals() {
+        let restoring = Spec { keeps: Some("cp2".into()), ..Spec::of_size(1) };
+        assert_eq!(scale_in_cause(&restoring), "a restore starts with the member on cp2 alone");
+        assert_eq!(scale_in_cause(&Spec::of_size(3)), "spec.size is 3");
+    }
 }

@@ -19,6 +19,9 @@ use crate::state::Listed;
 
 /// A stall is reported only after this time. Otherwise each bit of progress would be a write.
 pub(super) const STALL_REPORTED_AFTER: Duration = Duration::from_secs(60);
+/// A new learner is silent until it has the data. The growth of that data is measured from 10 s on,
+/// so only a longer stall points to a fault.
+const SILENCE_SUSPECT_AFTER: Duration = Duration::from_secs(20);
 
 /// The message starts with "Waiting for", because a reason such as `VotersHealthy` reads as its
 /// opposite.
@@ -180,9 +183,8 @@ fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember)
         let unit = 10_u64.pow(entries.checked_ilog10().unwrap_or(0));
         text += &format!(", about {} entries behind", entries / unit * unit);
     }
-    if let Some(since) =
-        seat.no_progress_since.filter(|since| observed.now.since(*since) >= STALL_REPORTED_AFTER)
-    {
+    let stall_of = |time| seat.no_progress_since.filter(|since| observed.now.since(*since) >= time);
+    if let Some(since) = stall_of(STALL_REPORTED_AFTER) {
         text += &format!(", no progress since {since}");
     }
     if let Some(at) =
@@ -205,12 +207,16 @@ fn learner(view: &View, observed: &Observed, seat: &Seat, member: &ListedMember)
     if keeper.is_some_and(|keeper| keeper.phase == <&str>::from(KeeperPhase::Running))
         && let Some(listed) = listed.filter(|listed| listed.status.is_none())
     {
-        text += &silence(listed, view.ports());
+        text += &match stall_of(SILENCE_SUSPECT_AFTER) {
+            Some(_) => silence(listed, view.ports()),
+            None => ", whose etcd runs, and responds once it has received the data".into(),
+        };
     }
     text
 }
 
-/// Describes a learner whose etcd runs and does not respond. A firewall is the usual cause.
+/// Describes a learner whose etcd runs, does not respond and receives no data. A firewall is the
+/// usual cause.
 fn silence(learner: &Listed, ports: Ports) -> String {
     let symptom = match (learner.client_url(), learner.error) {
         (None, _) => format!("has not joined at {}", learner.peer_urls.join(",")),
