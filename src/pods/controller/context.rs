@@ -104,13 +104,14 @@ impl Context {
         self.is_stopping.load(Ordering::SeqCst)
     }
 
-    /// Lets no new reconcile start, and waits for the clusters' running ones.
-    pub(crate) async fn stop(&self) {
+    /// Lets no new reconcile start, and waits for the clusters' running ones. Returns the clusters'
+    /// names.
+    pub(crate) async fn stop(&self) -> Vec<String> {
         self.is_stopping.store(true, Ordering::SeqCst);
-        let states: Vec<_> =
-            self.states.lock().unwrap_or_else(PoisonError::into_inner).values().cloned().collect();
-        for state in states {
+        let states = self.states.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        for state in states.values() {
             drop(state.lock().await);
         }
+        states.into_keys().collect()
     }
 }

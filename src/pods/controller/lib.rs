@@ -87,7 +87,9 @@ pub async fn serve(
     let stop = async {
         shutdown.await;
         // A reconcile may be between a drain and a removal.
-        clock::within(SHUTDOWN_TIMEOUT, context.stop()).await
+        if let Some(names) = clock::within(SHUTDOWN_TIMEOUT, context.stop()).await {
+            cluster::withdraw_intents(&context, &names).await;
+        }
     };
     let has_clusters = context.args.scope == Scope::Everything;
     if !has_clusters {
@@ -100,7 +102,7 @@ pub async fn serve(
         () = clusters, if has_clusters => {}
         () = backup::serve(context.clone()) => {}
         () = restore::serve(context.clone()), if has_clusters => {}
-        _ = stop => {}
+        () = stop => {}
     }
     context.lease.release().await;
 }

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use tokio::sync::Notify;
 use tokio::time::Instant;
 
 /// Where in a call something goes wrong.
@@ -14,10 +15,12 @@ pub enum When {
     After,
     /// The call is carried out, its answer is lost, the process goes on.
     AnswerLost,
+    /// The call is carried out, and the process gets SIGTERM. Only the controller handles that.
+    Terminated,
 }
 
 impl When {
-    /// All of them.
+    /// Those that are tried in each call.
     pub const ALL: [Self; 3] = [Self::Before, Self::After, Self::AnswerLost];
 }
 
@@ -30,6 +33,7 @@ struct Shared {
     /// The number of faults before it last read the member list. It cannot be blamed for later
     /// ones.
     faults_seen: AtomicU64,
+    sigterm: Notify,
 }
 
 #[derive(Default)]
@@ -53,6 +57,7 @@ impl Calls {
         Self(Arc::new(Shared {
             state: Mutex::new(State { fault, ..State::default() }),
             faults_seen: AtomicU64::new(0),
+            sigterm: Notify::new(),
         }))
     }
 
@@ -69,6 +74,10 @@ impl Calls {
             Some(When::After) => {
                 self.kill();
                 std::future::pending().await
+            }
+            Some(When::Terminated) => {
+                self.0.sigterm.notify_one();
+                Ok(answer)
             }
             Some(When::Before) | None => Ok(answer),
         }
@@ -100,6 +109,11 @@ impl Calls {
             return None;
         }
         Some(fault)
+    }
+
+    /// Waits until the process gets SIGTERM.
+    pub(crate) async fn until_terminated(&self) {
+        self.0.sigterm.notified().await;
     }
 
     /// The process dies, whatever it was doing.

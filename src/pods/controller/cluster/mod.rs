@@ -27,6 +27,7 @@ use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, ResourceExt as _};
 use tracing::Instrument as _;
 
+pub(crate) use self::apply::intent::withdraw_intents;
 use self::observe::Outline;
 pub use self::validate::{PodError, check_pod};
 use crate::context::Context;
@@ -76,7 +77,7 @@ async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action
     let is_ours = cluster.metadata.namespace.as_deref() == Some(&context.args.namespace);
     let is_datastore = is_ours && mode::of(cluster, &[]).serves_api;
     let _permit = if is_datastore { None } else { context.permits.acquire().await.ok() };
-    if !context.lease.may_act() || context.is_stopping() {
+    if !context.lease.may_act() {
         return Ok(Action::await_change());
     }
     if !is_ours {
@@ -85,6 +86,10 @@ async fn dispatch(outline: Arc<Outline>, context: Arc<Context>) -> Result<Action
     }
     let (started, state) = (clock::instant(), context.state(&name));
     let mut state = state.lock().await;
+    // This is checked under the lock, so that no step starts after the shutdown has waited for it.
+    if context.is_stopping() {
+        return Ok(Action::await_change());
+    }
     state.start_reconcile(context.lease.term(), clock::now());
     let span = tracing::info_span!("reconcile", cluster = name);
     let result = reconcile::reconcile(&context, &name, &mut state).instrument(span).await;

@@ -13,7 +13,7 @@ use crate::api_server::Service;
 use crate::calls::{Calls, When};
 use crate::case::{Fault, Who};
 use crate::host::Connector;
-use crate::{NAMESPACE, REPOSITORY, installer, lock};
+use crate::{CLUSTER, NAMESPACE, REPOSITORY, installer, lock};
 
 /// This is less than the default, so that cases finish sooner.
 const LEARNER_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,12 +63,17 @@ impl Simulation<'_> {
         let task = match who {
             Who::Controller(_) => {
                 let args = self.controller_args(name);
-                tokio::spawn(etcd_operator_controller::serve(
-                    args,
-                    client,
-                    Arc::new(connector),
-                    std::future::pending(),
-                ))
+                let (calls, store) = (calls.clone(), self.store.clone());
+                tokio::spawn(async move {
+                    let (dial, shutdown) = (Arc::new(connector), calls.until_terminated());
+                    etcd_operator_controller::serve(args, client, dial, shutdown).await;
+                    let cluster = store.get("etcdclusters", NAMESPACE, CLUSTER).unwrap_or_default();
+                    let intent = &cluster["status"]["intent"];
+                    assert!(intent.is_null(), "the next controller would wait for {intent}");
+                    // `restart_processes` starts the next one.
+                    calls.kill();
+                    std::future::pending().await
+                })
             }
             Who::Agent(node) => {
                 let servers = ApiServers::one("https://10.0.1.0:6443", client, NAMESPACE);

@@ -3,7 +3,7 @@
 use std::sync::OnceLock;
 
 use etcd_operator_model::{BootHost, Setup};
-use etcd_operator_simulation::{BootIs, CLUSTER, Case, Outcome, Who, simulate};
+use etcd_operator_simulation::{BootIs, CLUSTER, Case, Fault, Outcome, When, Who, simulate};
 
 use super::{crashes, power_cuts, run_all, undisturbed};
 
@@ -31,6 +31,19 @@ fn the_controller_dies_in_each_of_its_calls() {
     for (size, base, reference) in pivots() {
         run_all(&format!("controller, to {size}"), crashes(reference, Who::Controller(0), base));
     }
+}
+
+#[test]
+#[ignore = "long"]
+fn a_controller_that_is_deleted_during_a_step_leaves_no_intent() {
+    let (_, base, reference) = pivots().last().unwrap();
+    let calls = &reference.calls[&Who::Controller(0)];
+    let during = |step| Case {
+        call: calls.iter().position(|call| call == step).expect(step),
+        fault: Fault::Process(When::Terminated),
+        ..base.clone()
+    };
+    run_all("SIGTERM", ["MemberAdd", "MemberRemove"].map(during).into());
 }
 
 #[test]

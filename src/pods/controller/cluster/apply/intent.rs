@@ -9,6 +9,7 @@ use etcd_operator_plan::admission::{INTENT_LIFETIME, RETRY, Rejected, Verdict};
 use etcd_operator_plan::backup::pre_change::Action;
 use etcd_operator_plan::{Observed, Step};
 use etcd_operator_types::Timestamp;
+use futures::future::join_all;
 
 use super::etcd::Applied;
 use super::{End, step};
@@ -26,6 +27,8 @@ const POLL: Duration = Duration::from_secs(1);
 const AFTER_COUNT: Duration = Duration::from_millis(250);
 /// The agent gives up a pre-change backup before the controller does, so that it can say why.
 const BACKUP_TIMEOUT_SECONDS: i64 = 50;
+/// How long the shutdown waits for its intents to be withdrawn. An intent also expires by itself.
+const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a step is taken in this reconcile.
 pub(crate) enum Permission {
@@ -105,6 +108,26 @@ pub(crate) async fn take_announced(
     result?;
     state.steps.rejected = None;
     Ok(End::CHANGED)
+}
+
+/// Withdraws this controller's intents from these clusters, after its last reconcile has ended. The
+/// next reconcile would have done that, and the next controller would wait until they expire.
+pub(crate) async fn withdraw_intents(context: &Context, clusters: &[String]) {
+    let withdrawals = clusters.iter().map(async |name| {
+        if let Err(error) = withdraw_own_intent(context, name).await {
+            tracing::info!(cluster = name, %error, "cannot withdraw an intent; it will expire");
+        }
+    });
+    clock::within(WITHDRAW_TIMEOUT, join_all(withdrawals)).await;
+}
+
+async fn withdraw_own_intent(context: &Context, name: &str) -> Result<()> {
+    let Some(cluster) = clusters::find(context, name).await? else { return Ok(()) };
+    let intent = cluster.status.as_ref().and_then(|status| status.intent.as_ref());
+    if intent.is_some_and(|intent| intent.holder == context.args.holder) {
+        clusters::set_intent(context, cluster, None).await?;
+    }
+    Ok(())
 }
 
 /// Returns whether the step has to wait for a pre-change backup.
