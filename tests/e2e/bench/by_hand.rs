@@ -171,8 +171,12 @@ fn take_manifests(dir: &Path, processes: &[Process]) -> Vec<Manifest> {
 
 /// Starts the pods under new names. Under its old name a pod may wait 10 s or more: for its
 /// containers' restart back-off, or for the kubelet's next try if the old pod is still terminating.
+///
+/// etcd starts without its initial corruption check. In that check, members that start together
+/// wait 7 s for each other's peer port, once or twice, which would flatter the operator.
 fn start(manifests: Vec<Manifest>) {
     for Manifest { path, text } in manifests {
+        let text = text.replace("InitialCorruptCheck=true", "InitialCorruptCheck=false");
         layout::write(&path, with_new_name(&text), 0o600).unwrap();
     }
 }
