@@ -14,7 +14,14 @@ import (
 	"conformance/relaytest"
 )
 
-// BenchmarkPausedMember shows what it costs to move many watches. The watches' own member, a follower, is paused for 2 s, while another node writes.
+const (
+	pauseStart      = 3 * time.Second
+	pauseLength     = 2 * time.Second
+	writePeriod     = 20 * time.Second
+	lastEventsLimit = 30 * time.Second
+)
+
+// BenchmarkPausedMember shows what it costs to move many watches. The watches' own member, a follower, is paused while another node writes.
 func BenchmarkPausedMember(b *testing.B) {
 	for _, way := range []string{"direct", "relay"} {
 		b.Run(way, func(b *testing.B) {
@@ -32,10 +39,10 @@ func BenchmarkPausedMember(b *testing.B) {
 				<-watch
 				go delays.record(watch)
 			}
-			time.AfterFunc(3*time.Second, func() { own.Signal(syscall.SIGSTOP) })
-			time.AfterFunc(5*time.Second, func() { own.Signal(syscall.SIGCONT) })
-			writes, longestWrite := writeTimes(b, etcdtest.Connect(b, leader.URL), watches, 20*time.Second)
-			events, latest := delays.until(writes, 30*time.Second)
+			time.AfterFunc(pauseStart, func() { own.Signal(syscall.SIGSTOP) })
+			time.AfterFunc(pauseStart+pauseLength, func() { own.Signal(syscall.SIGCONT) })
+			writes, longestWrite := writeTimes(b, etcdtest.Connect(b, leader.URL), watches, writePeriod)
+			events, latest := delays.until(writes, lastEventsLimit)
 			fmt.Printf("\n%s: %d watches; %d of %d events, at most %.1f s late; the longest write %.2f s\n", b.Name(), watches, events, writes, latest.Seconds(), longestWrite.Seconds())
 		})
 	}

@@ -20,8 +20,8 @@ pub enum When {
 }
 
 impl When {
-    /// Those that are tried in each call.
-    pub const ALL: [Self; 3] = [Self::Before, Self::After, Self::AnswerLost];
+    /// The faults that every process can have. They are tried in each call that writes.
+    pub const OF_ANY_PROCESS: [Self; 3] = [Self::Before, Self::After, Self::AnswerLost];
 }
 
 /// The calls of one run of a process.

@@ -57,23 +57,17 @@ impl Simulation<'_> {
             own_lease: self.case.two_controllers.then_some(name),
         };
         let client = kube::Client::new(service, NAMESPACE);
-        let (world, root) = (self.world.clone(), self.disks.root().to_owned());
-        let connector =
-            Connector { world, calls: calls.clone(), node, root, store: self.store.clone() };
+        let connector = Connector {
+            world: self.world.clone(),
+            calls: calls.clone(),
+            node,
+            root: self.disks.root().to_owned(),
+            store: self.store.clone(),
+        };
         let task = match who {
             Who::Controller(_) => {
                 let args = self.controller_args(name);
-                let (calls, store) = (calls.clone(), self.store.clone());
-                tokio::spawn(async move {
-                    let (dial, shutdown) = (Arc::new(connector), calls.until_terminated());
-                    etcd_operator_controller::serve(args, client, dial, shutdown).await;
-                    let cluster = store.get("etcdclusters", NAMESPACE, CLUSTER).unwrap_or_default();
-                    let intent = &cluster["status"]["intent"];
-                    assert!(intent.is_null(), "the next controller would wait for {intent}");
-                    // `restart_processes` starts the next one.
-                    calls.kill();
-                    std::future::pending().await
-                })
+                tokio::spawn(run_controller(args, client, connector))
             }
             Who::Agent(node) => {
                 let servers = ApiServers::one("https://10.0.1.0:6443", client, NAMESPACE);
@@ -205,4 +199,18 @@ impl Simulation<'_> {
         }
         self.power_on_at = Some(now + RESTART);
     }
+}
+
+/// Runs a controller until it gets SIGTERM, and checks what it leaves to the next controller.
+async fn run_controller(args: ControllerArgs, client: kube::Client, connector: Connector) {
+    let calls = connector.calls.clone();
+    let store = connector.store.clone();
+    let shutdown = calls.until_terminated();
+    etcd_operator_controller::serve(args, client, Arc::new(connector), shutdown).await;
+    let cluster = store.get("etcdclusters", NAMESPACE, CLUSTER).unwrap_or_default();
+    let intent = &cluster["status"]["intent"];
+    assert!(intent.is_null(), "the next controller would wait for {intent}");
+    // `restart_processes` starts the next controller.
+    calls.kill();
+    std::future::pending().await
 }

@@ -145,7 +145,7 @@ fn failure(outcome: &Outcome) -> Option<String> {
 
 fn crashes(reference: &Outcome, who: Who, base: &Case) -> Vec<Case> {
     let cases = points(reference, who).into_iter().flat_map(|point| {
-        let whens: &[When] = if point.is_read { &[When::Before] } else { &When::ALL };
+        let whens: &[When] = if point.is_read { &[When::Before] } else { &When::OF_ANY_PROCESS };
         let whens = whens.iter().filter(move |when| **when != When::Before || !point.is_redundant);
         whens.map(move |when| (point.call, *when))
     });

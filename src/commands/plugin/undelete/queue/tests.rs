@@ -21,7 +21,8 @@ struct Requests {
 async fn create(plan: &[Step], interrupt_at: Option<usize>) -> (Outcome, Requests) {
     let requests = Arc::new(Mutex::new(Requests::default()));
     let signal = Arc::new(Notify::new());
-    let (server_requests, server_signal) = (requests.clone(), signal.clone());
+    let server_requests = requests.clone();
+    let server_signal = signal.clone();
     let api = move |method: Method, body: String| async move {
         let mut object: Value = serde_json::from_str(&body).unwrap();
         if method == Method::PATCH {
@@ -29,17 +30,16 @@ async fn create(plan: &[Step], interrupt_at: Option<usize>) -> (Outcome, Request
             return (StatusCode::OK, object.to_string());
         }
         {
-            let mut server_requests = server_requests.lock().unwrap();
-            if object["metadata"]["name"] == "refused-once" && !server_requests.has_refused {
-                server_requests.has_refused = true;
+            let mut seen = server_requests.lock().unwrap();
+            if object["metadata"]["name"] == "refused-once" && !seen.has_refused {
+                seen.has_refused = true;
                 let status = json!({"kind": "Status", "status": "Failure", "code": 404});
                 return (StatusCode::NOT_FOUND, status.to_string());
             }
-            server_requests.created.push(object.clone());
-            server_requests.in_flight += 1;
-            server_requests.most_in_flight =
-                server_requests.most_in_flight.max(server_requests.in_flight);
-            if interrupt_at == Some(server_requests.created.len()) {
+            seen.created.push(object.clone());
+            seen.in_flight += 1;
+            seen.most_in_flight = seen.most_in_flight.max(seen.in_flight);
+            if interrupt_at == Some(seen.created.len()) {
                 server_signal.notify_one();
             }
         }
