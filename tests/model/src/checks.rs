@@ -8,7 +8,7 @@ use etcd_operator_plan::{AgentView, MemberId, NOBODY, NodeName, Observed};
 
 use crate::Ms;
 use crate::stores::Compared;
-use crate::world::{BOOT, LEARNER_TIMEOUT_MS, World};
+use crate::world::{BOOT, LEARNER_TIMEOUT_MS, World, host};
 
 /// How old the gate may be at boot etcd's removal: 5 s until the request, the wait for the signal,
 /// and MemberRemove's deadline of 5 s.
@@ -227,7 +227,12 @@ pub(crate) fn at_eviction(world: &mut World, seen: &Observed, node: &NodeName, m
         .iter()
         .filter_map(|n| n.keeper.as_ref())
         .any(|k| k.started_members.contains(&member) && k.data != Some(member));
-    if answers && !is_wiped && grown.is_some_and(|at| now - at < LEARNER_TIMEOUT_MS) {
+    // Neither can a learner at an address that no node has, because a learner is never updated.
+    let has_lost_address = world.raft.listed(member).is_some_and(|learner| {
+        (0..world.nodes.len()).all(|node| world.address(node) != host(&learner.peer_url))
+    });
+    let can_progress = !is_wiped && !has_lost_address;
+    if answers && can_progress && grown.is_some_and(|at| now - at < LEARNER_TIMEOUT_MS) {
         world.trace.violations.push(Violation::EvictedTooEarly { member });
     }
 }

@@ -1,5 +1,6 @@
 //! Fixed histories whose outcome is known.
 
+use etcd_operator_model::world::LEARNER_TIMEOUT_MS;
 use etcd_operator_model::{
     AtSignal, BootHost, Clients, Edit, Event, Fault, FinalState, Interrupt, Run, Setup, Visibility,
     World,
@@ -279,4 +280,28 @@ fn a_controller_with_a_stale_plan_does_not_release_a_seat_that_another_has_fille
     assert_eq!(run.took("B: Unseat"), 1, "{}", log(&run.world));
     assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
     assert_pivoted(&run, 3);
+}
+
+#[test]
+fn a_learner_whose_node_gets_another_address_is_replaced_before_the_learner_timeout() {
+    let mut run = Run::new(&Setup::of(3, 3), plan);
+    assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
+    let starts = run.took("StartMember");
+    run.happen(&Event::Fault(Fault::Wipe(1)));
+    let has_started = (0..PASSES).any(|_| {
+        pass(&mut run);
+        run.took("StartMember") > starts
+    });
+    assert!(has_started, "{}", log(&run.world));
+    let learner = run.world.member_on(1).expect("a learner");
+    let moved_at = run.world.now;
+
+    run.happen(&Event::Fault(Fault::Moves(1)));
+    assert_eq!(run.settle(PASSES), FinalState::Done, "{}", log(&run.world));
+
+    assert_pivoted(&run, 3);
+    assert!(run.world.member_on(1).is_some_and(|member| member != learner));
+    let eviction = run.world.trace.log.iter().find(|(_, what)| what.contains("Evict"));
+    let (evicted_at, _) = eviction.expect("an eviction");
+    assert!(evicted_at - moved_at < LEARNER_TIMEOUT_MS, "{}", log(&run.world));
 }
