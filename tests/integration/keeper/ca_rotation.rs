@@ -34,13 +34,18 @@ fn a_removed_ca_opens_etcd_only_until_the_keeper_restarts_it() {
     let both = [old, new.clone()].concat();
     fs::write(of_client.join("ca.crt"), &both).unwrap();
     load(&mut node, &both, "add");
+    // etcd may be ready before its client listener has read the CA file. An answer shows that it has.
+    bed.etcdctl(&url, &["get", "by"]);
 
     // This also takes the old CA out of the file. etcd reloads only its own certificates.
     new_ca.write(&of_node, &["127.0.0.1".parse().unwrap()]);
     bed.etcdctl(&url, &["put", "by", "the old CA"]);
 
     load(&mut node, &new, "remove");
-    assert!(bed.try_etcdctl(&url, &["get", "by"]).is_err(), "the old CA's client is admitted");
     new_ca.write(&of_client, &[]);
     assert_eq!(bed.etcdctl(&url, &["get", "by"])["count"], 1);
+    // This comes last, because an etcd that does not serve yet would refuse any client.
+    bed.ca.write(&of_client, &[]);
+    fs::write(of_client.join("ca.crt"), &both).unwrap();
+    assert!(bed.try_etcdctl(&url, &["get", "by"]).is_err(), "the old CA's client is admitted");
 }
