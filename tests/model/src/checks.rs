@@ -227,7 +227,7 @@ pub(crate) fn at_eviction(world: &mut World, seen: &Observed, node: &NodeName, m
         .iter()
         .filter_map(|n| n.keeper.as_ref())
         .any(|k| k.started_members.contains(&member) && k.data != Some(member));
-    // Neither can a learner at an address that no node has, because a learner is never updated.
+    // Nothing reaches a learner at an address that no node has, and its peer URL is never changed.
     let has_lost_address = world.raft.listed(member).is_some_and(|learner| {
         (0..world.nodes.len()).all(|node| world.address(node) != host(&learner.peer_url))
     });
