@@ -83,12 +83,13 @@ fn cause(o: &Observed, node: &Node) -> Option<String> {
 }
 
 /// Releases one seat without a member. Those whose member was removed come first, because the next
-/// member needs a new name and ID, and those whose member could not join. Then come those beyond
-/// `spec.size`, before they get a member.
+/// member needs a new name and ID, and those whose member could not join or whose Node is deleted.
+/// Then come those beyond `spec.size`, before they get a member.
 pub(crate) fn release(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let unlisted = || o.seats.iter().filter(|s| listed(s, members).is_none());
     let too_many = o.seats.len() > replace::wanted_seats(o, members);
-    let used_up = unlisted().find(|s| s.ordered.is_some() || evict::cannot_join(o, s));
+    let used_up =
+        unlisted().find(|s| s.ordered.is_some() || s.is_node_deleted || evict::cannot_join(o, s));
     let released = used_up.or_else(|| unlisted().filter(|_| too_many).max_by_key(|s| &s.node))?;
     Some(Plan::Do(Step::Unseat { node: released.node.clone() }))
 }

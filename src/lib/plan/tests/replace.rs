@@ -383,3 +383,17 @@ fn a_healthy_member_without_a_node_is_reported_and_never_removed() {
     pair.seats[1].is_node_deleted = true;
     holds(&pair, HoldReason::MemberUnmanaged, "etcd loses its quorum, so first remove the member");
 }
+
+#[test]
+fn a_seat_without_a_member_is_released_once_its_node_is_deleted() {
+    // After a recovery, a dead machine's Node may still be Ready, and get a seat.
+    let mut o = away(4);
+    o.seats.push(seat(4));
+    o.nodes[3].agent = AgentView::Silent;
+    waits(&o, WaitFor::Agents);
+    o.nodes.remove(3);
+    // A Node that has only lost its labels may get them back.
+    waits(&o, WaitFor::Agents);
+    o.seats[3].is_node_deleted = true;
+    does(&o, Step::Unseat { node: name(4) });
+}
