@@ -73,7 +73,7 @@ enum Verb {
   1  The request failed or was refused
   2  Invalid usage
   3  No controller keeps the list current
-  4  The list may be out of date, because the controller's next report is late")]
+  4  The list may be out of date, because the controller's report is late or etcd cannot be read")]
     Members(members::Members),
     /// Show what fills the database.
     ///

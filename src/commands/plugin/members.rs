@@ -11,7 +11,7 @@ use etcd_operator_types::Timestamp;
 use super::error::KubectlError;
 use super::format::{age, print_json};
 use super::lease::{self, NO_LEADER_ALERT};
-use super::report::{Report, STALE};
+use super::report::{ETCD_UNREAD, Report, STALE, is_etcd_unread};
 use super::session::Session;
 use super::vacancy::Vacancy;
 use super::verdict::Verdict;
@@ -32,10 +32,16 @@ impl Members {
             errln!("{NO_LEADER_ALERT}: {}", vacancy.describe(now));
             return Ok(Verdict::Unhealthy);
         }
-        let Some(delay) = report.delay else { return Ok(Verdict::Healthy) };
-        let why = delay.describe(&session.namespace);
-        errln!("{STALE}: the last report is {}: {why}", report.age(now));
-        Ok(delay.verdict())
+        if let Some(delay) = report.delay {
+            let why = delay.describe(&session.namespace);
+            errln!("{STALE}: the last report is {}: {why}", report.age(now));
+            return Ok(delay.verdict());
+        }
+        if is_etcd_unread(&status.conditions) {
+            errln!("{ETCD_UNREAD} The list may be out of date; see `kubectl etcd status`.");
+            return Ok(Verdict::Progressing);
+        }
+        Ok(Verdict::Healthy)
     }
 }
 

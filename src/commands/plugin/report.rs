@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use etcd_operator_api::EtcdCluster;
 use etcd_operator_api::cluster::Reports;
+use etcd_operator_api::condition::{Condition, ConditionType};
 use etcd_operator_client::clock;
 use etcd_operator_command::output::coarse_duration;
 use etcd_operator_types::Timestamp;
@@ -19,12 +20,22 @@ use super::verdict::Verdict;
 /// The reason that is shown for a status that the leading controller has not confirmed.
 pub(crate) const STALE: &str = "StatusStale";
 
+/// Introduces the members of a status for which [`is_etcd_unread`] holds.
+pub(crate) const ETCD_UNREAD: &str = "The controller cannot read etcd.";
+
 /// The controller confirms a status every 10 s.
 const CURRENT_FOR: Duration = Duration::from_secs(30);
 /// After this time the delay is a fault. The alert `EtcdOperatorPassesFail` has the same limit.
 const OVERDUE_AFTER: Duration = Duration::from_secs(300);
 /// How long a command waits for the next report. A new leader publishes its first within 2 s.
 const AWAITED_FOR: Duration = Duration::from_secs(5);
+
+/// Whether the controller's last attempt to read etcd has failed. Even a current status then has
+/// the members of an earlier reading.
+pub(crate) fn is_etcd_unread(conditions: &[Condition]) -> bool {
+    let available = ConditionType::Available.to_string();
+    conditions.iter().any(|condition| condition.type_ == available && condition.status == "Unknown")
+}
 
 /// What is known about the age of a status.
 #[derive(Clone, Debug, PartialEq, Eq)]

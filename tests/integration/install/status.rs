@@ -15,6 +15,7 @@ fn a_healthy_status_counts_only_while_it_is_current_and_the_agents_run() {
     an_old_report_is_not_healthy(&cluster);
     a_refused_drain_gets_the_way_to_shut_down(&cluster);
     a_silent_agent_is_reported_with_its_cause(&cluster);
+    members_are_in_doubt_while_etcd_cannot_be_read(&cluster);
 }
 
 fn healthy_cluster() -> Cluster {
@@ -138,4 +139,16 @@ fn a_silent_agent_is_reported_with_its_cause(cluster: &Cluster) {
     let unreachable = json!({"conditions": [{"type": "Ready", "status": "Unknown"}]});
     cluster.set_status(NAMESPACE, "node/cp1", &unreachable);
     assert_status(cluster, 3, &[silent, "Node cp1 is NotReady"]);
+}
+
+fn members_are_in_doubt_while_etcd_cannot_be_read(cluster: &Cluster) {
+    cluster.run("etcd-operator ctl members").ok();
+    let unknown = json!({
+        "type": "Available",
+        "status": "Unknown",
+        "reason": "EtcdUnreachable",
+        "lastTransitionTime": "2020-01-01T00:00:00Z",
+    });
+    cluster.set_status(NAMESPACE, "etcd/kube-etcd", &json!({"conditions": [unknown]}));
+    cluster.run("etcd-operator ctl members").fails(4, &["cannot read etcd"]);
 }

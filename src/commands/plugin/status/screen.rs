@@ -9,6 +9,7 @@ use super::overview::{Overview, TimeLeft};
 use crate::format::age;
 use crate::lease::NO_LEADER_ALERT;
 use crate::members::member_table;
+use crate::report::{ETCD_UNREAD, is_etcd_unread};
 use crate::verdict::Verdict;
 
 /// The whole screen, with a blank line between its sections.
@@ -48,6 +49,9 @@ fn counts(overview: &Overview, now: Timestamp) -> String {
         }
         (true, None) if overview.tolerance.is_some() => {
             format!("The last report may be out of date:\n{members}")
+        }
+        _ if overview.tolerance.is_some() && is_etcd_unread(&overview.conditions) => {
+            format!("{ETCD_UNREAD} When etcd last responded:\n{members}")
         }
         _ => members,
     };

@@ -66,3 +66,12 @@ fn a_restart_is_no_fault_and_shows_the_time_left() {
     assert_shows(&observed, &["kube-etcd: Progressing\n", left, "restarting for 0s\n"]);
     assert!(!screen(&observed.overview(), NOW).contains("UNHEALTHY"));
 }
+
+#[test]
+fn members_are_not_shown_as_current_while_etcd_cannot_be_read() {
+    let conditions = [condition("Available", "Unknown", "EtcdUnreachable", "no answer")];
+    let status = changed(healthy(), json!({"reason": "EtcdUnreachable", "conditions": conditions}));
+    let members =
+        "The controller cannot read etcd. When etcd last responded:\n3 of 3 members ready";
+    assert_shows(&with(status), &["UNHEALTHY\n  EtcdUnreachable", members]);
+}
