@@ -210,7 +210,7 @@ impl ReadError {
 pub enum EndpointError {
     #[error(transparent)]
     Call(#[from] EtcdError),
-    #[error("{0} belongs to another cluster ({1})")]
+    #[error("{0} belongs to another cluster ({1}), which is normal for a minute after a recovery")]
     OtherCluster(String, ClusterId),
 }
 

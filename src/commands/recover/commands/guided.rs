@@ -28,7 +28,9 @@ use crate::procedure::{Proposal, Rebuild, RebuildFlags};
 use crate::request::{self, Lock};
 use crate::target::{Target, keeper_state};
 
-const RESTART_COMMAND: &str = "`recover restart kube-apiserver`";
+const RESTART_COMMAND: &str = "`etcd-operator recover restart kube-apiserver`";
+const DELETE_LOST_MACHINES: &str = "Delete the Node and the EtcdMember of each machine that will \
+                                    never return, as in step 6 of docs/runbooks/quorum-lost.md.";
 
 #[derive(Args)]
 pub(super) struct Guided {
@@ -310,7 +312,7 @@ impl Run<'_> {
         self.outcome.next.extend([
             restart,
             START_OTHER_NODES.to_owned(),
-            "Delete the Node and the EtcdMember of each machine that will never return.".to_owned(),
+            DELETE_LOST_MACHINES.to_owned(),
         ]);
     }
 }
