@@ -88,8 +88,10 @@ fn cause(o: &Observed, node: &Node) -> Option<String> {
 pub(crate) fn release(o: &Observed, members: &[ListedMember]) -> Option<Plan> {
     let unlisted = || o.seats.iter().filter(|s| listed(s, members).is_none());
     let too_many = o.seats.len() > replace::wanted_seats(o, members);
+    // A pivot that lacks a seat adds no member, and so could stay at two voters.
+    let is_gone = |s: &Seat| s.is_node_deleted && o.boot.listed(members).is_none();
     let used_up =
-        unlisted().find(|s| s.ordered.is_some() || s.is_node_deleted || evict::cannot_join(o, s));
+        unlisted().find(|s| s.ordered.is_some() || is_gone(s) || evict::cannot_join(o, s));
     let released = used_up.or_else(|| unlisted().filter(|_| too_many).max_by_key(|s| &s.node))?;
     Some(Plan::Do(Step::Unseat { node: released.node.clone() }))
 }

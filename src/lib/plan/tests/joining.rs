@@ -181,3 +181,11 @@ fn learners_join_together_only_beside_a_sole_voter_and_before_one_is_started() {
     added(&mut o, 2);
     does(&o, start(2));
 }
+
+#[test]
+fn a_deleted_node_does_not_keep_a_pivot_at_two_voters() {
+    let mut o = joined(3, 1);
+    o.nodes.truncate(2);
+    o.seats[2].is_node_deleted = true;
+    does(&o, Step::AddLearner { node: name(2) });
+}
