@@ -179,7 +179,7 @@ lose() {
     printf '\nCutting the power of %s, the first node ...\n' "$1"
     cut_node "$1"
     eventually status "any(.memberStates[]; .node == \"$1\" and (.healthy | not))"
-    show kubectl etcd members
+    show_members
     printf '\nStarting %s again ...\n' "$1"
     "$bed" start "$1" >> "$log" 2>&1
     until_ready "$2"
@@ -192,7 +192,7 @@ wipe() {
     printf "\nCutting the power of %s, and wiping etcd's disk. The operator replaces the member ...\n" "$1"
     { "$bed" wipe "$1" && "$bed" start "$1"; } >> "$log" 2>&1
     until_ready "$2" "all(.memberStates[]; .id != \"$id\")"
-    show kubectl etcd members
+    show_members
 }
 
 # The warning of a slow disk is about this machine, and may never end.
@@ -204,7 +204,7 @@ journey() {
     step "Starting ${BED_NODES:-3} blank machines with kubeadm and the package" start_bed --kubeadm --blank
     create_cluster "$first"
     [ "$(status .size)" = "$size" ] || under_load "$(nodes)" scale "$size"
-    show kubectl etcd members
+    show_members
     delete_precious
     if [ "$size" -ge 3 ]; then
         under_load "$(nodes_without "$first")" lose "$first" "$size"

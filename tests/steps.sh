@@ -25,6 +25,9 @@ show() {
     "$@"
 }
 
+# The exit code 4 says that the list may be out of date, as it is if the controller has just failed to read etcd during an election.
+show_members() { show kubectl etcd members || [ "$?" = 4 ]; }
+
 # usage: eventually COMMAND...   The limit only ends a hang.
 eventually() {
     local limit=$((SECONDS + 900))

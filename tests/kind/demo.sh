@@ -146,11 +146,11 @@ scale() {
 kill_leader() {
     printf '\nThe only API server is on the control-plane node, so a worker becomes the leader before that is killed.\n'
     show kubectl etcd move-leader "$1"
-    show kubectl etcd members
+    show_members
     [ "$(leader)" = "$1" ] || die "The leadership has left $1 again, as it does on an overloaded machine. Run the demo again."
     show docker kill "$1"
     eventually another_leads "$1"
-    show kubectl etcd members
+    show_members
 }
 
 # usage: restart WORKER
@@ -188,4 +188,4 @@ under_load "The pivot" show etcd-operator pivot --boot-endpoint "https://$boot_a
 under_load "Scaling" scale
 under_load "Killing the leader, until the status showed a new one," kill_leader "${workers[0]}"
 under_load "The member's return" restart "${workers[0]}"
-show kubectl etcd members
+show_members
