@@ -48,8 +48,9 @@ pub(crate) async fn follow(
 
 /// Prints what is left after a command that does not restart the API server.
 pub(crate) fn print_next_steps() {
-    let restart = "Restart the API server on this node, then the others, with `recover restart \
-                   kube-apiserver`: their caches hold data from before the recovery.";
+    let restart = "Restart the API server on this node, then the others, with `etcd-operator \
+                   recover restart kube-apiserver`: their caches hold data from before the \
+                   recovery.";
     Console::Stdout.list("Next:", &[restart, START_OTHER_NODES]);
 }
 
